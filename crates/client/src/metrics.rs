@@ -38,9 +38,9 @@ impl Fleet {
     /// | `reeve_client_tenant_mismatches_total` | | requests rejected because they named two different tenants |
     /// | `reeve_client_watch_connected` | | 1 while changes are streamed from a node |
     /// | `reeve_client_cache_entries` | | cached selectors, including those that match no tenant |
-    /// | `reeve_client_cache_staleness_seconds` | | time since the cache was last confirmed to be current; absent until then |
+    /// | `reeve_client_cache_staleness_seconds` | | time since the cache was last confirmed to be current; absent until the first confirmation |
     /// | `reeve_client_pools` | | pools kept open |
-    /// | `reeve_client_pool_connections` | `state` | their connections, `idle` and `in_use` |
+    /// | `reeve_client_pool_connections` | `state` | connections of all pools, by state (`idle`, `in_use`) |
     /// | `reeve_client_resolve_duration_seconds` | | duration of lookups that went to a registry node |
     /// | `reeve_client_hedges_asked_total` | | calls that were also sent to a second node |
     /// | `reeve_client_hedges_won_total` | | hedged calls that the second node answered |
@@ -50,8 +50,8 @@ impl Fleet {
     /// | `reeve_client_sessions_opened_total` | | PostgreSQL connections opened |
     /// | `reeve_client_session_reset_duration_seconds` | | time to reset a connection's session state after use |
     ///
-    /// docs/reference/metrics.md lists their types. The time to open a PostgreSQL connection is not measured, because sqlx does
-    /// not report when it starts to connect.
+    /// docs/reference/metrics.md lists the type of each metric. The time to open a PostgreSQL connection is not
+    /// measured, because sqlx does not report when it starts to connect.
     pub fn register_metrics(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(FleetCollector(Arc::downgrade(self.inner()))));
     }

@@ -5,8 +5,8 @@ use reeve_types::values::{Claim, Domain, Slug};
 
 use crate::Error;
 
-// A cache key is one of these prefixes followed by the claim's text. They are short because every cached tenant stores
-// its keys.
+// A cache key is one of these prefixes followed by the claim's text. The prefixes are short to save memory, because
+// every cached tenant stores its keys.
 const DOMAIN: &str = "D";
 const SLUG: &str = "S";
 const HEADER: &str = "H";
@@ -20,23 +20,23 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// A request's host. The port and trailing dot are removed, and it is converted to lower case. An http(s) URL is
-    /// reduced to its host, and a name with non-ASCII letters is converted to its `xn--` form.
+    /// Selects by a request's host. The host is converted to lower case, and its port and trailing dot are removed. An
+    /// http(s) URL is reduced to its host, and a name with non-ASCII letters is converted to its `xn--` form.
     pub fn domain(host: &str) -> Result<Selector, Error> {
         claim::domain(host).map(|d| Selector::of(Claim::Domain(d))).map_err(|e| invalid("domain", e))
     }
 
-    /// A header and its value.
+    /// Selects by a header's name and value.
     pub fn header(name: &str, value: &str) -> Result<Selector, Error> {
         Claim::header(&format!("{name}: {value}")).map(Selector::of).map_err(|e| invalid("header", e))
     }
 
-    /// The tenant's own short name.
+    /// Selects by the tenant's slug, which is its short name.
     pub fn slug(slug: &str) -> Result<Selector, Error> {
         Slug::parse(slug).map(|s| Selector::of(Claim::Slug(s))).map_err(|e| invalid("slug", e))
     }
 
-    /// A token's issuer and subject.
+    /// Selects by a token's issuer and subject.
     pub fn subject(issuer: &str, subject: &str) -> Result<Selector, Error> {
         Claim::subject(&format!("{issuer}|{subject}")).map(Selector::of).map_err(|e| invalid("subject", e))
     }
@@ -71,7 +71,7 @@ impl Selector {
         claim::claim(&self.claim)
     }
 
-    /// Returns `None` for a kind of claim that a newer registry knows and this client does not.
+    /// Returns `None` if this client does not know the claim's kind. A newer registry may send such claims.
     pub(crate) fn from_wire(claim: &v1::Claim) -> Option<Selector> {
         claim::claim_from_wire("claims", Some(claim)).ok().map(Selector::of)
     }

@@ -1,12 +1,12 @@
-//! Runs one task per key at a time; the other callers wait and then check again.
+//! Lets only one caller at a time work on a key. Other callers wait, and then check whether the work is still needed.
 
 use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
-/// A lock per key. Its holder can leave a note `N` for the waiting callers. A key uses memory only while it is locked
-/// or waited for.
+/// One lock per key. A lock's holder can leave a note of type `N` for the waiting callers. A key uses memory only
+/// while a caller holds or waits for its lock.
 pub(crate) struct SingleFlight<K, N = ()> {
     lines: Mutex<HashMap<K, KeyQueue<N>>>,
 }
@@ -19,7 +19,7 @@ struct KeyQueue<N> {
     note: N,
 }
 
-/// Holds one key's lock until it is dropped.
+/// Holds one key's lock. Dropping the guard releases the lock.
 pub(crate) struct FlightGuard<'a, K: Eq + Hash, N> {
     flights: &'a SingleFlight<K, N>,
     key: K,

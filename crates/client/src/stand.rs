@@ -34,7 +34,7 @@ pub fn with_pools(limits: Limits, password: String) -> (Fleet, Feed) {
 }
 
 impl Feed {
-    /// Lists these tenants, as of `revision`.
+    /// Sends the watch's initial listing, which contains these tenants as of `revision`.
     pub fn list(&self, tenants: impl IntoIterator<Item = Resolution>, revision: u64) {
         self.0.cache.listing_begins();
         for tenant in tenants {
@@ -55,19 +55,20 @@ impl Feed {
         self.say(Event::Bookmark(Bookmark { freshness: Some(freshness) }));
     }
 
-    /// Discards the pending acknowledgements for forgotten tenants' credentials, as if the registry had received them.
+    /// Discards all pending farewells, as if the registry had received them. A farewell reports that the process no
+    /// longer holds any credential of a tenant.
     pub fn hear_farewells(&self) {
         while self.0.pools.held().farewell().now_or_never().is_some() {}
     }
 
     fn say(&self, event: Event) {
         let message = WatchResponse { event: Some(event) };
-        // The feed sends no event that ends the stream.
+        // The result can be ignored, because the feed never sends an event that ends the stream.
         let _ = self.0.take(message, Instant::now());
     }
 }
 
-/// A hospital's resolution, with a slug and a domain, in one of fifty groups.
+/// The resolution of a sample tenant, a hospital. It has a slug and a domain, and is in one of fifty groups.
 pub fn hospital(number: u64, changed: u64) -> Resolution {
     let tenant = format!("t_{number:012x}");
     let group = format!("vn-{}", number % 50);

@@ -8,8 +8,8 @@ use crate::{Access, Error, Fleet, Resolution};
 
 /// The tenant of a request, and access to its database.
 ///
-/// A [`TenantLayer`](crate::TenantLayer) puts it into the request's extensions; with the feature `axum` it is an
-/// extractor.
+/// A [`TenantLayer`](crate::TenantLayer) puts a `TenantDb` into the request's extensions. With the feature `axum`, a
+/// handler can take `TenantDb` as an extractor.
 #[derive(Clone)]
 pub struct TenantDb {
     fleet: Fleet,

@@ -1,7 +1,8 @@
-//! Carries several byte streams and some messages over one connection, between `reeve rollout exec` and an agent.
+//! Multiplexes byte streams and messages over one connection, between `reeve rollout exec` and an agent.
 //!
-//! A frame is a kind (1 byte), a stream id and a length (4 bytes each, big-endian), and that many bytes. Only one side
-//! opens streams. Each stream has its own window of unacknowledged data frames, so an unread stream blocks no other.
+//! A frame consists of a kind (1 byte), a stream id and a payload length (4 bytes each, big-endian), and the payload.
+//! Only one side opens streams. Each stream has its own flow-control window, so a stream that is not being read does
+//! not block other streams.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,9 +15,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The longest message or data frame.
+/// The maximum payload size of a message or data frame.
 pub const FRAME_BYTES_MAX: usize = 64 << 10;
-/// Data frames of one stream that may be unacknowledged.
+/// The maximum number of unacknowledged data frames per stream.
 const WINDOW: usize = 32;
 const STREAMS_MAX: usize = 64;
 const PING_EVERY: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub struct Tunnel {
     _tasks: JoinSet<()>,
 }
 
-/// What the other end did.
+/// A stream that the other end has opened, or a message that it has sent.
 #[derive(Debug)]
 pub enum Event {
     Stream(DuplexStream),
@@ -71,7 +72,7 @@ impl Tunnel {
         Tunnel { shared, events, last_id: 0, _tasks: tasks }
     }
 
-    /// Opens a stream; none if too many are open.
+    /// Opens a stream. Returns `None` if too many streams are open.
     pub async fn open(&mut self) -> Option<DuplexStream> {
         self.last_id = self.last_id.wrapping_add(1);
         let stream = self.shared.attach(self.last_id)?;
@@ -80,7 +81,7 @@ impl Tunnel {
     }
 
     /// Sends a message of at most [`FRAME_BYTES_MAX`] bytes. The message is only queued, and may be lost if this end is
-    /// dropped. After a last message, wait for the other end to close the tunnel.
+    /// dropped. So after sending your final message, wait for the other end to close the tunnel.
     pub async fn send(&self, message: &[u8]) {
         self.shared.send(MESSAGE, 0, message).await;
     }
@@ -132,7 +133,7 @@ impl Shared {
                 .map_err(|_| invalid("the peer exceeded a stream's flow-control window"))?,
             (ACK, Some(route)) => route.window.add_permits(1),
             (CLOSE, _) => drop(routes.remove(&id)),
-            // The stream was closed at this end meanwhile.
+            // Ignore pings, and frames for a stream that this end has already closed.
             (DATA | ACK | PING, _) => {}
             _ => return Err(invalid("a frame is of an unknown kind")),
         }
@@ -152,7 +153,8 @@ impl Shared {
         Some(theirs)
     }
 
-    /// Runs until either end has closed the stream and its last bytes are passed on.
+    /// Copies one stream's data in both directions, until either end has closed the stream and its remaining bytes
+    /// have been forwarded.
     async fn pump(
         self,
         id: u32,
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropping_one_end_closes_the_other_and_its_streams() {
+    async fn dropping_one_end_closes_the_connection_and_all_streams() {
         let (mut near, mut far) = pair();
         let mut streams = Vec::new();
         for _ in 0..STREAMS_MAX {

@@ -1,11 +1,13 @@
-//! Keeps the cache current from one stream of changes, which resumes on any node.
+//! Keeps the cache current by following a stream of changes from one node. An interrupted stream can be resumed on any
+//! node.
 //!
 //! ```text
 //! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, cut off, broken, LAGGED ─► resume after the last revision
 //!                                                             └─ COMPACTED ─► list again, some time later
 //! ```
-//! When a node restarts, all its watchers disconnect at once, and its history of changes is lost. Watchers that can
-//! resume do so quickly. Those that must list again first wait for a random delay.
+//! When a node restarts, all its watchers disconnect at once, and the node loses its history of changes. A watcher
+//! that can resume reconnects quickly. A watcher that must list all tenants again waits for a random delay first, so
+//! that the listings do not all start at the same moment.
 
 use std::{
     sync::Arc,
@@ -30,14 +32,15 @@ use crate::stats::counters::Counters;
 use crate::trace::{debug, warn};
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// A stream that is silent for this long is abandoned. It is three times the bookmark interval.
+/// The watch abandons a stream that sends nothing for this long. The value is three times the bookmark interval.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The watch leaves a node that has had no contact with a quorum for this long. This is longer than an election, and
-/// shorter than the time for which cached entries stay valid (`LEASE`).
+/// The watch switches to another node if its node has had no contact with a quorum for this long. The value is longer
+/// than an election takes, and shorter than the time for which cached entries stay valid (`LEASE`).
 const STALENESS_MAX: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The maximum random delay before listing again. Cached entries stay valid for their lease meanwhile.
+/// The maximum random delay before listing again. During the delay, cached entries stay valid until their lease
+/// expires.
 const RELIST_SPREAD: Duration = Duration::from_secs(2);
 
 /// The watch task, and the state that it updates.
@@ -71,8 +74,8 @@ impl Watch {
             if let StreamEnd::Pause(error) = &ended {
                 debug!(%error, "the watch was interrupted and will resume");
             }
-            // Reset the backoff after a long-lived stream. Always pause, so that repeated LAGGED events cause no busy
-            // loop.
+            // Reset the backoff if the stream lasted a long time. Pause even if there was no error, so that repeated
+            // LAGGED events do not cause a busy loop.
             pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
@@ -120,15 +123,15 @@ impl Watch {
             if let Some(ended) = self.take(message, now) {
                 return ended;
             }
-            // Do not switch nodes during a listing. The node may only have queued the listing, and the next node would
-            // queue it again.
+            // Do not switch nodes during a listing. The listing may just be waiting in the node's queue, and it would
+            // have to wait again on the next node.
             if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
                 return self.leave(node, "it has been out of contact with a quorum for too long");
             }
         }
     }
 
-    /// Ends the stream, and prefers another node for the next one.
+    /// Ends the stream, and makes the channel prefer another node for the next stream.
     fn leave(&self, node: Option<AnsweredBy>, why: &str) -> StreamEnd {
         if let Some(node) = node {
             warn!(node = self.channel.addr(node), why, "the watch is switching to another node");
@@ -195,7 +198,8 @@ fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) ->
     retry_after + most.mul_f64(chance)
 }
 
-/// When the node was last up to date, according to this message. A node without a quorum sends only bookmarks.
+/// When the node was last up to date, according to this message. A bookmark reports that time. Any other message shows
+/// that the node is up to date now, because a node without a quorum sends only bookmarks.
 fn abreast_at(message: &WatchResponse, now: Instant) -> Option<Instant> {
     match &message.event {
         Some(Event::Bookmark(bookmark)) => Some(vouched(bookmark.freshness.as_ref()?, now)?.1),

@@ -1,4 +1,4 @@
-//! The file in which a service saves the addresses and passwords that it needs without the registry.
+//! The file in which a service saves addresses and passwords, for use while the registry is unreachable.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -16,7 +16,7 @@ use super::SavedTenant;
 use crate::trace::warn;
 use crate::{Error, Host, Resolution, Selector};
 
-/// The first line, up to the format's version.
+/// The start of the file's first line. The format version follows it.
 const MAGIC: &[u8] = b"reeve offline cache ";
 const VERSION: &[u8] = b"1\n";
 
@@ -47,8 +47,8 @@ pub(super) struct CacheFile {
 }
 
 impl CacheFile {
-    /// Reads the saved tenants. A missing or damaged file yields none. A file that Reeve did not write is an error, so
-    /// that it is not overwritten.
+    /// Reads the saved tenants. Returns an empty map if the file is missing or damaged. Fails if Reeve did not write
+    /// the file, so that an unrelated file is never overwritten.
     pub(super) fn read(&self) -> Result<HashMap<TenantId, SavedTenant>, Error> {
         let bytes = match std::fs::read(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return self.create(),
@@ -76,7 +76,7 @@ impl CacheFile {
         self.write(&empty).map(|()| empty)
     }
 
-    /// Replaces the file atomically. Only the user that writes it can read it.
+    /// Replaces the file atomically. The new file is readable only by this process's OS user.
     pub(super) fn write(&self, tenants: &HashMap<TenantId, SavedTenant>) -> Result<(), Error> {
         let content =
             Content { owner: self.owner.clone(), tenants: tenants.values().map(to_record).collect() };

@@ -26,9 +26,9 @@ use crate::{Error, Resolution, Selector};
 pub(crate) struct OfflineCache {
     file: CacheFile,
     saved: RwLock<Saved>,
-    /// Whether the last call of the sync task failed to reach any node.
+    /// Whether the sync task could reach no registry node the last time that it requested the offline limits.
     is_cut_off: AtomicBool,
-    /// Ends the sync task, which releases its passwords.
+    /// Cancelling this token stops the sync task. The task then releases its leases on the saved passwords.
     closing: CancellationToken,
 }
 
@@ -42,7 +42,7 @@ struct Saved {
 struct SavedTenant {
     resolution: Arc<Resolution>,
     credential: GetCredentialResponse,
-    /// A wall-clock time, because it must remain valid after a restart.
+    /// When this entry expires. This is a wall-clock time, because an `Instant` would be meaningless after a restart.
     expires: SystemTime,
 }
 
@@ -61,7 +61,7 @@ impl OfflineCache {
         Ok(cache)
     }
 
-    /// While this is true, callers use the saved data without waiting for a node first.
+    /// Whether the registry is unreachable. If so, callers use the saved data without waiting for a node first.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::Relaxed)
     }
@@ -72,14 +72,14 @@ impl OfflineCache {
         Some(tenant.resolution.clone())
     }
 
-    /// The password of a resolution's credential version.
+    /// Returns the tenant's saved password, if it has the credential version that `resolution` specifies.
     pub(crate) fn credential(&self, resolution: &Resolution) -> Option<GetCredentialResponse> {
         let saved = self.saved.read();
         let credential = &saved.valid(&resolution.tenant)?.credential;
         (credential.version == resolution.credential_version).then(|| credential.clone())
     }
 
-    /// Stops following the registry. The file stays.
+    /// Stops the sync task. The file is not deleted.
     pub(crate) fn close(&self) {
         self.closing.cancel();
     }

@@ -18,14 +18,14 @@ use crate::trace::{debug, warn};
 use crate::{Error, IdentityFiles, Resolution, identity};
 
 const TICK: Duration = Duration::from_millis(200);
-/// The interval between requests for the offline limits, which say how long each group's saved data stays valid. These
-/// requests also detect whether the registry is reachable.
+/// The interval between requests for the offline limits. A group's offline limit is how long the saved data of its
+/// tenants stays valid. These requests also detect whether the registry is reachable.
 const LIMITS_EVERY: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of passwords that are fetched before the file is written.
 const FETCHES_MAX: usize = 50;
-/// Expiry times are extended in steps of this size, or of a tenth of the offline limit if that is less. This limits how
-/// often the file is rewritten.
+/// The largest step by which an expiry time is extended. A step is also at most a tenth of the offline limit.
+/// Extending in steps, and not in every round, limits how often the file is rewritten.
 const EXTEND_EVERY_MAX: Duration = Duration::from_secs(600);
 /// The delay before retrying a file write or a certificate renewal.
 const RETRY: Duration = Duration::from_secs(10);
@@ -46,10 +46,10 @@ struct Memory {
     /// The offline limit of each group. `None` until a node has answered.
     limits: Option<HashMap<String, Duration>>,
     next_limits: Option<Instant>,
-    /// The certificate lifetime for which a renewal has succeeded.
+    /// The certificate lifetime that the registry required when the certificate was last renewed by this task.
     renewed_for: Option<Duration>,
     next_renewal: Option<Instant>,
-    /// A lease for each saved password. It makes a password rotation wait until the file has the new password.
+    /// A lease for each saved password. The lease makes a password rotation wait until the file has the new password.
     leases: HashMap<TenantId, (Arc<Resolution>, CredentialLease)>,
     /// The leases of replaced passwords that are still in the file.
     outdated: Vec<CredentialLease>,
@@ -112,13 +112,14 @@ impl OfflineSync {
         let limits = groups.filter_map(|one| Some((one.group, Duration::try_from(one.limit?).ok()?)));
         let limits: HashMap<String, Duration> = limits.collect();
         if limits.is_empty() && memory.limits.as_ref() != Some(&limits) {
-            warn!("the offline cache stays empty until `reeve group offline` names this service");
+            warn!("the offline cache stays empty until this service is allowed with `reeve group offline`");
         }
         memory.limits = Some(limits);
 
         let wanted = response.certificate_lifetime.and_then(|lifetime| Duration::try_from(lifetime).ok());
         let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
-        // Renew only once per requested lifetime: an issuing CA that expires soon cannot grant the full lifetime.
+        // Renew only once for each required lifetime. If the issuing CA expires soon, even the renewed certificate is
+        // too short-lived, and renewing it again would not help.
         if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
             memory.next_renewal = Some(Instant::now() + RETRY);
             match identity::renew(&self.api, &self.credentials, self.files.as_ref()).await {
@@ -135,8 +136,8 @@ impl OfflineSync {
         Ok(())
     }
 
-    /// Updates `tenants` from the watch. A saved tenant is left unchanged while its group elects a primary, and after a
-    /// rotation until its new password has been fetched.
+    /// Updates `tenants` from the watch. A saved tenant is left unchanged while its group elects a primary. After a
+    /// password rotation, it is also left unchanged until the new password has been fetched.
     async fn follow_watch(
         &self,
         limits: &HashMap<String, Duration>,
@@ -179,7 +180,8 @@ impl OfflineSync {
                 saved.filter(|saved| saved.credential.version == resolution.credential_version)
             {
                 if saved.resolution.server_ca_pem() != resolution.server_ca_pem() {
-                    // The root that came with the password may have been rotated out.
+                    // The password came with the hash of a root CA certificate. That root may have been replaced
+                    // since, so stop requiring it.
                     saved.credential.server_ca_sha256.clear();
                 }
                 saved.resolution = resolution.clone();

@@ -18,12 +18,13 @@ use crate::trace::debug;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The delay between farewells. A farewell is an acknowledgement that this process holds no credential of a tenant any
-/// more. Farewells count towards the rate limit for fetching credentials, and at this pace use a tenth of that limit.
-/// The delay is skipped when there is a backlog.
+/// The delay between farewells. A farewell is an acknowledgement that this process no longer holds any credential of a
+/// tenant. Farewells count towards the rate limit for fetching credentials. With this delay, they use a tenth of that
+/// limit. The delay is skipped when there is a backlog of farewells.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Sends the acknowledgements from `due` in order. They go before any farewell, because a rotation may wait for them.
+/// Sends the acknowledgements from `due` in order, and sends farewells while `due` is empty. `due` has priority
+/// because a password rotation may be waiting for one of its acknowledgements.
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
     let mut last_pause = Instant::now();
     loop {

@@ -1,7 +1,7 @@
-//! The connections that all fleets of a process may hold together.
+//! Limits the total number of connections that all fleets of a process hold.
 //!
-//! Each fleet stays within its own limit. Their total stays within the largest limit among the fleets that have
-//! requested a pool.
+//! Each fleet stays within its own limit. In addition, the total of all fleets stays within the largest of those
+//! limits. A fleet is included only once it has requested a pool.
 
 use std::sync::{
     Arc, LazyLock, Weak,
@@ -20,7 +20,7 @@ static OF_PROCESS: LazyLock<Arc<Budget>> = LazyLock::new(Arc::default);
 #[derive(Default)]
 pub(crate) struct Budget {
     taken: Arc<AtomicU32>,
-    /// Locked while a share is reserved. Releasing a share needs no lock.
+    /// [`Budget::take`] holds this lock while it reserves a share. Releasing a share needs no lock.
     accounts: Mutex<Vec<Weak<Account>>>,
 }
 
@@ -66,9 +66,11 @@ impl Budget {
         OF_PROCESS.clone()
     }
 
-    /// Reserves a share for one more pool. `closed` holds the shares of pools that the caller has evicted, and they are
-    /// released in the same step. If the new share does not fit, `closed` is kept, and the error lists the fleets from
-    /// which a pool can be evicted to make it fit.
+    /// Reserves a share for one more pool. `closed` holds the shares of pools that the caller has evicted. Those
+    /// shares are released in the same step.
+    ///
+    /// If the new share does not fit, `closed` is left unchanged. The error then lists the fleets whose pools the
+    /// caller can evict to free capacity.
     pub(super) fn take(
         &self,
         own: &Arc<Account>,

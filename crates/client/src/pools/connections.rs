@@ -17,7 +17,7 @@ use super::{Access, Gate, OpenPool, Pools, reset};
 pub(super) const NO_SERVER: &str = "/dev/null";
 
 impl Pools {
-    /// A pool that connects on demand. Once `abandoned` is cancelled, it stops waiting for its server.
+    /// Creates a pool that connects on demand. Once `abandoned` is cancelled, the pool stops waiting for its server.
     pub(super) fn lazy(
         &self,
         options: PgConnectOptions,
@@ -38,7 +38,8 @@ impl Pools {
                 let gate = for_new.clone();
                 Box::pin(async move {
                     let was_held = gate.is_held();
-                    // Wait during a switch. If the tenant has moved, return an error, which makes sqlx connect again.
+                    // Wait while the tenant switches to another group. If the tenant has moved, return an error so
+                    // that sqlx connects again.
                     if !gate.pass(Instant::now()).await {
                         return Err(sqlx::Error::Protocol("the tenant has left this server".into()));
                     }
@@ -49,7 +50,7 @@ impl Pools {
                     }
                 })
             })
-            // The hook below pings instead, because sqlx's own ping cannot be interrupted.
+            // Turn off sqlx's own ping, because it cannot be interrupted. `before_acquire` sends the ping instead.
             .test_before_acquire(false)
             .before_acquire(move |session, metadata| {
                 let (abandoned, gate) = (on_acquire.clone(), for_idle.clone());
@@ -84,7 +85,8 @@ async fn is_usable(session: &mut PgConnection, age: Duration, gate: &Gate) -> bo
     false
 }
 
-/// Fails on a standby. One check per connection is enough, because a primary becomes a standby only by a restart.
+/// Fails if the server is a standby. One check per connection is enough: a primary must restart to become a standby,
+/// and the restart closes the connection.
 async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> {
     let row = session.fetch_one("SELECT pg_catalog.pg_is_in_recovery()").await?;
     match row.try_get(0)? {
@@ -101,7 +103,7 @@ pub(super) fn abandon(open: OpenPool, grace: Duration) {
     // address with one that fails at once.
     let options = PgConnectOptions::clone(&open.pool.connect_options());
     open.pool.set_connect_options(options.socket(NO_SERVER));
-    // Drop the idle connections now: sqlx would close them only after all others have been returned.
+    // Drop the idle connections now. sqlx would close them only after all busy connections have been returned.
     while let Some(idle) = open.pool.try_acquire() {
         drop(idle.detach());
     }

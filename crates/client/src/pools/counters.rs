@@ -1,6 +1,6 @@
 //! Counters and histograms of the pools: opening time, waits, evictions and session resets.
 //!
-//! sqlx reports neither when it connects nor which callers wait, so these are measured from outside.
+//! sqlx does not report when it connects or which callers wait, so this crate takes its own measurements.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,7 +8,7 @@ use crate::stats::latency::LatencyHistogram;
 
 #[derive(Debug, Default)]
 pub(crate) struct PoolCounters {
-    /// The time from requesting a pool that is not open until it is returned.
+    /// How long a caller waits for a pool that has to be opened first.
     pub(crate) openings: LatencyHistogram,
     pub(crate) resets: LatencyHistogram,
     sessions: AtomicU64,

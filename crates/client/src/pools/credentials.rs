@@ -1,12 +1,14 @@
-//! Tracks which credential versions this process holds, and when it can acknowledge releasing them.
+//! Tracks which credential versions this process holds, and decides when to acknowledge that a version is released.
 //!
-//! A version is held from just before it is fetched until the last connection of its pools is closed. This module does
-//! no I/O: it sends acknowledgements to a channel.
+//! The process holds a version from just before the fetch until all pools that use the version have closed their
+//! connections. This module does no I/O. It only puts acknowledgements on an mpsc channel.
 //!
-//! Each use of a version holds a lease on it. To bound memory, a tenant without a lease is forgotten unless it was used
-//! recently. The process then sends a *farewell*: an acknowledgement that it holds no version of that tenant at all. If
-//! the tenant is used again, its credential is fetched under a new instance name (the name by which the registry knows
-//! this process), so that a delayed farewell does not release the new lease.
+//! Code that uses a version holds a lease on it. To bound memory, the tracker forgets tenants that have no lease and
+//! were not used recently. For each such tenant, the process sends a *farewell*: an acknowledgement that it holds no
+//! version of the tenant's credential at all.
+//!
+//! The registry identifies this process by an instance name. If a forgotten tenant is used again, its credential is
+//! fetched under a new instance name. A delayed farewell carries the old name, so it cannot release the new lease.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,7 +27,8 @@ pub(crate) struct Acknowledgement {
     pub(crate) instance: String,
 }
 
-/// Tracks the tenants whose rotations may wait for this process.
+/// Tracks the tenants whose credentials this process has fetched. Their password rotations may wait for an
+/// acknowledgement from this process.
 #[derive(Clone)]
 pub(crate) struct CredentialTracker {
     instance: Arc<str>,
@@ -54,7 +57,7 @@ struct TenantVersions {
     leases: Vec<Rank>,
     /// The highest rank seen.
     newest: Rank,
-    /// The last acknowledged version, or else the first one that was leased.
+    /// The last acknowledged version. Before the first acknowledgement, this is the first version that was leased.
     acknowledged: u64,
     /// The value of [`TrackerState::farewells`] when the tenant was added. It is part of the instance name.
     generation: u64,
@@ -62,7 +65,7 @@ struct TenantVersions {
     ended: u64,
 }
 
-/// Marks a credential version as in use until it is dropped.
+/// Marks a credential version as in use. Dropping the lease removes the mark.
 pub(crate) struct CredentialLease {
     held: CredentialTracker,
     tenant: TenantId,
@@ -116,7 +119,7 @@ impl CredentialTracker {
         }
     }
 
-    /// Whether more than twice the maximum number of tenants are tracked.
+    /// Whether the number of tracked tenants is more than twice `remembered_max`.
     pub(crate) fn is_crowded(&self) -> bool {
         self.book.lock().tenants.len() / 2 > self.remembered_max
     }
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_tenant_is_acknowledged_at_once_and_an_untracked_one_never() {
+    async fn new_version_of_an_idle_tenant_is_acknowledged_at_once_only_if_the_tenant_is_tracked() {
         let (held, mut acks, tenant) = held();
         held.hear(&tenant, v(7));
         assert!(acks.try_recv().is_err(), "an untracked tenant must not be acknowledged");
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_idle_tenant_is_forgotten_and_returns_under_a_new_instance_name() {
+    fn least_recently_used_tenant_is_forgotten_and_gets_a_new_instance_name_on_reuse() {
         let (held, mut acks, _) = held();
         let [a, b, c, d] = [1, 2, 3, 4].map(TenantId::from_random);
         let in_use = held.lease(&a, v(1));

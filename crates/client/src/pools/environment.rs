@@ -1,7 +1,7 @@
 //! Keeps libpq's environment variables from redirecting a tenant's pool.
 //!
-//! sqlx reads them into every `PgConnectOptions`. The pool overwrites host, port, database, user, password and TLS mode,
-//! but sqlx has no way to unset `PGHOSTADDR` or `PGOPTIONS`.
+//! sqlx reads these variables into every `PgConnectOptions`. The pool overwrites host, port, database, user, password
+//! and TLS mode, but sqlx has no way to unset `PGHOSTADDR` or `PGOPTIONS`.
 
 use std::{io, net::IpAddr, time::Duration};
 
@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::Error;
 
-/// The connect timeout for each address of a host that has several.
+/// The timeout for trying one address, when a host name resolves to several addresses.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Cancels the effect of `PGHOSTADDR` and `PGOPTIONS`. If neither is set, the options are returned unchanged.
@@ -36,12 +36,12 @@ pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOpt
     Ok(options)
 }
 
-/// Whether connect options contain a fixed address that overrides their host.
+/// Whether `PGHOSTADDR` is set. If so, every `PgConnectOptions` contains a fixed address that overrides the host name.
 pub(super) fn pins_address() -> bool {
     std::env::var_os("PGHOSTADDR").is_some()
 }
 
-/// The first address of the host that accepts a connection. If none does, the host's last address.
+/// Resolves `host` and returns the first address that accepts a connection. Falls back to the last address.
 async fn address_of(host: &str, port: u16) -> io::Result<IpAddr> {
     let mut addresses: Vec<_> = lookup_host((host.trim_matches(['[', ']']), port)).await?.collect();
     let last = addresses.pop().ok_or(io::ErrorKind::NotFound)?;
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_host_name_gives_the_address_that_the_server_listens_on() {
+    async fn a_host_name_resolves_to_the_address_that_the_server_listens_on() {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listening = server.local_addr().unwrap();
         for host in ["localhost", "127.0.0.1"] {

@@ -16,8 +16,8 @@ use super::lru::{EvictionFilter, LENT};
 use super::{OpenPool, Pools, shut};
 use crate::{Error, error::status::unanswered};
 
-/// What the caller that is opening a pool is waiting for. Other callers that want the same pool wait for that caller,
-/// and this determines their error if they time out.
+/// The reason why a pool is not open yet. One caller opens the pool, and other callers that want the same pool wait
+/// for that caller. If they time out, this reason determines which error they get.
 #[derive(Clone, Copy, Default)]
 pub(super) enum WaitReason {
     #[default]
@@ -25,7 +25,7 @@ pub(super) enum WaitReason {
     Room,
 }
 
-/// Where a new pool gets its share of the connection budget.
+/// The source of a new pool's share of the connection budget.
 enum ShareSource {
     Free(Share),
     /// The share becomes available once this pool is closed.
@@ -51,19 +51,21 @@ impl Pools {
         }
     }
 
-    /// How long to wait for an idle pool before evicting a busy one. Time spent waiting for `eviction_lock` counts too.
-    /// Otherwise, if no pool is ever idle, the queued callers would each wait this long in turn and time out.
+    /// How long to wait for an idle pool before evicting a busy pool.
+    ///
+    /// This time includes the wait for `eviction_lock`. If it did not, and no pool became idle, each caller would hold
+    /// the lock for this long, and the callers at the end of the queue would time out.
     pub(super) fn a_while(&self) -> Duration {
         self.limits.patience / 10
     }
 
-    /// Evicts pools and takes over their shares directly. If the shares returned to the budget, a later caller could
+    /// Evicts pools and takes over their shares directly. If the shares went back to the budget, a later caller could
     /// take them first.
     async fn free_capacity(&self) -> Share {
         let a_while = self.a_while();
         let until = Instant::now() + a_while;
         let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
-        // If another fleet has smaller pools, several of them may be needed.
+        // Another fleet's pools may have smaller shares, so it can take several evictions to free one share.
         let mut closed = Vec::new();
         loop {
             let is_first = shutting.is_empty();
@@ -84,18 +86,22 @@ impl Pools {
                 }
                 source = next => match source {
                     ShareSource::Free(share) => return share,
-                    // Close it in its own task, so that cancelling the caller does not release a share still in use.
+                    // Close the pool in its own task. Otherwise, cancelling the caller would release the share while
+                    // the pool still has connections.
                     ShareSource::Of(pool) => shutting.push(pool.runtime.clone().spawn(shut(pool))),
                 },
             }
         }
     }
 
-    /// Returns a free share or an idle pool to close. After `until`, it returns the least recently used pool, even if
-    /// that is busy. Callers that pass `until` search one at a time, under `eviction_lock`. Callers that pass `None`
-    /// may wait indefinitely for an idle pool, so they do not take the lock.
+    /// Returns a free share or an idle pool to close. If there is neither by `until`, returns the least recently used
+    /// pool, even if that pool is busy.
+    ///
+    /// Callers that pass `until` search one at a time, under `eviction_lock`. Callers that pass `None` may wait
+    /// indefinitely for an idle pool, so they do not take the lock.
     async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
-        // A caller that already has part of a share skips the lock, because the lock's holder may need that part.
+        // A caller that holds shares in `closed` must not wait for the lock, because the lock's holder may be waiting
+        // for those shares.
         let is_in_line = until.is_some() && closed.is_empty();
         let _lock = OptionFuture::from(is_in_line.then(|| self.eviction_lock.lock())).await;
         loop {
@@ -110,7 +116,8 @@ impl Pools {
                 return ShareSource::Of(pool);
             }
             if is_late {
-                // Other waiting callers hold the rest of the budget. Release this part to avoid a deadlock.
+                // No pool is left to evict, so other waiting callers hold the rest of the budget. Release the shares
+                // in `closed` to avoid a deadlock.
                 closed.clear();
             }
             drop(among);

@@ -1,10 +1,10 @@
 //! Holds (pauses) the callers of one sqlx pool while a tenant switches to another group, and then sends them to the old
 //! server or to the new one.
 //!
-//! sqlx runs a hook before it lends an idle connection and after it has opened one, and callers can wait in those. It
-//! has no hook before it connects, and a login that the old server refuses would fail the caller. So a held pool
-//! connects to a local listener in this process instead. When the hold ends, the listener answers "cannot connect now",
-//! and sqlx tries again with the pool's current options.
+//! sqlx runs one hook before it lends an idle connection, and another after it has opened a new connection. Callers
+//! can wait in these hooks. But sqlx has no hook before it connects, and if the old server refused the login, the
+//! caller would get an error. So a held pool connects to a local listener in this process instead. When the hold ends,
+//! the listener answers "cannot connect now", and sqlx tries again with the pool's current options.
 
 use std::{
     io,
@@ -33,7 +33,7 @@ const CANNOT_CONNECT_NOW: &[u8] = b"E\0\0\0\x20SFATAL\0VFATAL\0C57P03\0Mheld\0\0
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
-/// Shared by a pool's hooks and its owner.
+/// The hold state of one pool. The pool's owner changes the state, and the pool's hooks wait on it.
 #[derive(Default)]
 pub(super) struct Gate {
     state: watch::Sender<State>,
@@ -43,7 +43,7 @@ pub(super) struct Gate {
 
 #[derive(Default)]
 struct State {
-    /// While the pool is held: the options that it had before.
+    /// The connect options that the pool had before the hold. `None` unless the pool is held.
     held: Option<Arc<PgConnectOptions>>,
     /// When the last hold ended.
     released_at: Option<Instant>,
@@ -155,7 +155,8 @@ async fn refuse_later(mut socket: TcpStream, mut state: watch::Receiver<State>) 
         read = copy(&mut input, &mut discarded) => return read.map(drop),
     }
     output.write_all(CANNOT_CONNECT_NOW).await?;
-    // Closing with unread input would reset the connection, and sqlx does not retry after that.
+    // Read the remaining input. Closing a socket with unread input would reset the connection, and sqlx does not
+    // retry after a reset.
     let read = timeout(CLOSE_TIMEOUT, copy(&mut input, &mut discarded)).await?;
     read.map(drop)
 }

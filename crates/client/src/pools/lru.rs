@@ -7,7 +7,8 @@ use std::{
 
 use super::{PoolKey, PoolTarget};
 
-/// How long a pool counts as in use after it was returned to a caller, which may not have acquired a connection yet.
+/// How long a pool counts as in use after it was handed to a caller. This gives the caller time to acquire a
+/// connection.
 pub(super) const LENT: Duration = Duration::from_millis(20);
 
 /// A pool that can be evicted.
@@ -22,8 +23,8 @@ pub(super) struct PoolCache<P> {
     /// Pools with an old credential. New callers do not get them. They stay open for existing callers, unless another
     /// pool needs their share of the connection budget.
     draining: Vec<Slot<P>>,
-    /// The tenants that are held (paused) while they switch to another group, each with the placement that it had when
-    /// the hold began.
+    /// The tenants that are held (paused) while they switch to another group. The value is the tenant's placement
+    /// number when the hold began.
     held: HashMap<String, u64>,
     pools_max: usize,
 }
@@ -33,7 +34,8 @@ pub(super) struct PoolCache<P> {
 pub(super) enum EvictionFilter {
     /// Only pools that are idle at this time.
     IdleAt(Instant),
-    /// Also busy pools, except draining ones: a connection still in use there is unlikely to be released soon.
+    /// Any pool, idle or busy, that is not draining. If a draining pool is still busy, its connection is unlikely to
+    /// be released soon, so evicting that pool would not help.
     Any,
 }
 
@@ -56,7 +58,7 @@ pub(super) enum PoolLookup<P> {
     Open(P),
     /// No pool has this key; open one and `put` it.
     Missing,
-    /// The key is older than that of the cached pool.
+    /// The requested key has a lower rank than the cached pool's key.
     Superseded,
     /// The tenant is switching to another group.
     Held,
@@ -86,7 +88,8 @@ impl<P: Evictable> PoolCache<P> {
         }
     }
 
-    /// Adds a pool. Returns the pools that must be closed: the one that it replaces, and any beyond the limit.
+    /// Adds a pool. Returns the pools that must be closed: the previous pool for the same target, and any pools that
+    /// were evicted to stay within `pools_max`.
     pub(super) fn put(&mut self, key: PoolKey, pool: P, now: Instant) -> Vec<EvictedPool<P>> {
         let slot = Slot { pool, lent_at: now, key: key.clone() };
         let mut out: Vec<EvictedPool<P>> =
@@ -100,7 +103,8 @@ impl<P: Evictable> PoolCache<P> {
         out
     }
 
-    /// Keeps a pool as draining, until it is taken by its key or evicted. It counts as in use until `lent_at`.
+    /// Adds a pool to the draining list, where it stays until it is taken or evicted. The pool counts as in use until
+    /// `lent_at`.
     pub(super) fn leave(&mut self, EvictedPool { key, pool }: EvictedPool<P>, lent_at: Instant) {
         self.draining.push(Slot { key, pool, lent_at });
     }
@@ -141,7 +145,8 @@ impl<P: Evictable> PoolCache<P> {
         taken.map(|(_, slot)| slot.into()).collect()
     }
 
-    /// Removes a tenant's pools that are older than `rank`, except draining ones of the same placement and epoch.
+    /// Removes a tenant's pools whose rank is lower than `rank`. A draining pool stays if it has the same placement
+    /// and epoch as `rank`.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
         let old = |slot: &Slot<P>| slot.key.target.tenant == tenant && slot.key.rank < *rank;
         let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);
@@ -150,18 +155,18 @@ impl<P: Evictable> PoolCache<P> {
         lent.chain(draining).map(EvictedPool::from).collect()
     }
 
-    /// The placement that a tenant had when its hold began. `None` if it is not held.
+    /// The placement that a tenant had when its hold began. `None` if the tenant is not held.
     pub(super) fn held_at(&self, tenant: &str) -> Option<u64> {
         self.held.get(tenant).copied()
     }
 
-    /// Stops returning the tenant's pools from `find` until `release`. Returns its pools.
+    /// Begins a hold and returns the tenant's pools. `find` does not return these pools until `release` is called.
     pub(super) fn hold(&mut self, tenant: &str, placement: u64) -> Vec<P> {
         self.held.entry(tenant.to_owned()).or_insert(placement);
         self.of_tenant(tenant)
     }
 
-    /// Ends the hold. Returns the tenant's pools, if it was held.
+    /// Ends the hold and returns the tenant's pools. Returns an empty list if the tenant was not held.
     pub(super) fn release(&mut self, tenant: &str) -> Vec<P> {
         match self.held.remove(tenant) {
             Some(_) => self.of_tenant(tenant),
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_or_just_returned_pool_is_evicted_last() {
+    fn pool_that_is_busy_or_was_just_handed_out_is_evicted_last() {
         let (mut pool_cache, now) = (PoolCache::new(3), Instant::now());
         let at = |n| now + n * LENT;
         pool_cache.put(key("a", 1, 1), "busy a", at(0));
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn take_older_removes_only_that_tenants_pools() {
+    fn take_older_removes_only_the_pools_of_the_given_tenant() {
         let (mut pool_cache, now) = (PoolCache::new(4), Instant::now());
         pool_cache.put(key("a", 1, 1), "a", now);
         pool_cache.put(key("b", 1, 1), "b", now);

@@ -1,8 +1,10 @@
 //! Connection pools, one per tenant, placement and credential, within one budget for the process.
 //!
-//! A new placement, epoch or credential gets a new pool, and the old pool is closed. There are two exceptions. The
-//! switch of an online move keeps the pool and points it to the new group. And a pool with an old credential stays open
-//! briefly, so that a caller that has just received it does not fail, unless another pool needs its connections.
+//! A new placement, epoch or credential gets a new pool, and the old pool is closed. There are two exceptions:
+//!
+//! - When an online move switches a tenant to another group, the pool is kept and is pointed to the new group.
+//! - A pool with an old credential *drains*: it stays open briefly, so that a caller that has just received the pool
+//!   does not fail. A draining pool is closed early if another pool needs its share of the budget.
 //!
 //! Each session is reset when it is released, so no state reaches the next caller, even after a cancellation.
 
@@ -63,13 +65,14 @@ pub enum Access {
     Write,
 }
 
-/// How many pools and connections a fleet may hold, with all its clones.
+/// Limits on a fleet's pools and connections. All clones of a fleet share these limits.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// The maximum number of open pools.
     pub pools_max: usize,
-    /// The connection budget of the process, shared by all pools of all its fleets, including pools that are closing.
-    /// If fleets set different values, each stays within its own, and their total stays within the largest.
+    /// The connection budget of the process. The pools of all fleets share this budget, including pools that are
+    /// closing. If fleets set different limits, each fleet stays within its own limit, and the total stays within the
+    /// largest limit.
     pub connections_max: u32,
     /// The maximum number of connections in one pool.
     pub connections_per_pool_max: u32,
@@ -124,10 +127,11 @@ struct OpenPool {
     lease: Arc<CredentialLease>,
     /// The runtime on which to close the pool, even if another fleet evicts it.
     runtime: Handle,
-    /// Cancelled when its server may never answer again.
+    /// Cancelled when the pool is abandoned because its server may never answer again.
     abandoned: CancellationToken,
     gate: Arc<Gate>,
-    /// Its server is verified with the provider's CA, and never with the cluster's roots.
+    /// Whether an external provider runs the pool's server. Such a server is verified with the provider's CA, and
+    /// never with the cluster's root certificates.
     is_external: bool,
 }
 
@@ -147,12 +151,12 @@ pub(crate) struct PoolSizes {
     pub(crate) in_use: usize,
 }
 
-/// A pool with an old credential stays open for the acquire timeout plus this long, so that callers that already have
-/// the pool do not fail. It is closed earlier only if it is idle and no other pool can be evicted.
+/// A pool with an old credential stays open for the acquire timeout plus this margin, so that callers that already
+/// have the pool do not fail. The pool is evicted earlier only if it is idle and no other pool can be evicted.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// A fleet tracks the credentials of this many tenants for each pool that it may open. Forgetting a tenant costs one
-/// write in the registry.
+/// A fleet tracks the credentials of up to `pools_max` times this many tenants. It tracks more tenants than it has
+/// pools, because forgetting a tenant costs one write in the registry.
 const REMEMBERED_A_POOL: usize = 8;
 
 /// All pools of a fleet.
@@ -168,8 +172,8 @@ pub(crate) struct Pools {
     closing: CancellationToken,
     /// Held while a caller searches for a pool to evict.
     eviction_lock: tokio::sync::Mutex<()>,
-    /// The roots that this service trusts, once a CA rotation has changed them. They are used in addition to a
-    /// resolution's roots, because the resolution may predate the rotation.
+    /// The root certificates that this service trusts. Empty until a CA rotation changes them. They are used in
+    /// addition to a resolution's roots, because the resolution may predate the rotation.
     roots_pem: parking_lot::Mutex<String>,
 }
 
@@ -209,7 +213,7 @@ impl Pools {
         self.limits.patience
     }
 
-    /// The pool for a resolution; `unseal` fetches the credential when a new one must be opened.
+    /// Returns the pool for a resolution. If a new pool must be opened, calls `unseal` to fetch the credential.
     pub(crate) async fn get<F>(
         &self,
         resolution: &Resolution,
@@ -231,7 +235,7 @@ impl Pools {
             if let Some(pool) = self.at(&key, resolution, &unseal).await? {
                 return Ok(pool);
             }
-            // The standby is unavailable. Drop its pool, so that a new one is opened when it recovers.
+            // The standby is unavailable. Drop its pool, so that a new pool is opened when the standby recovers.
             let gone = self.account.pool_cache.lock().take(&key);
             self.abandon(gone);
         }
@@ -258,7 +262,7 @@ impl Pools {
             return Ok(Some(pool));
         }
         let requested_at = Instant::now();
-        // Wait for another caller's attempt no longer than for a connection.
+        // If another caller is already opening this pool, wait for that caller, up to the acquire timeout.
         let flight = self.flights.enter(key.clone(), self.limits.patience);
         let flight = flight.await.map_err(|lack| self.waited_in_vain(lack))?;
         // The previous caller may have found the standby unavailable, or may have opened the pool.
@@ -272,7 +276,7 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
-        // Without a watch, this is where a changed resolution is first noticed.
+        // Close the tenant's outdated pools. A fleet without a watch first notices a changed resolution here.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
@@ -294,7 +298,8 @@ impl Pools {
         Ok(Some(pool))
     }
 
-    /// Caches a new pool. Drops it instead if the tenant changed or the fleet closed while it was being opened.
+    /// Caches a new pool. Fails and drops the pool if the tenant changed or the fleet closed while the pool was being
+    /// opened.
     fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
             let mut pool_cache = self.account.pool_cache.lock();
@@ -312,8 +317,8 @@ impl Pools {
         Ok(())
     }
 
-    /// Closes a tenant's outdated pools, or all of them if it is not serving. While the tenant switches to another
-    /// group, its pools are paused instead.
+    /// Closes a tenant's outdated pools. If the tenant is not serving, closes all its pools. While the tenant switches
+    /// to another group, its pools are paused instead.
     pub(crate) fn supersede(&self, resolution: &Resolution) {
         if self.follow_switch(resolution) {
             return;
@@ -335,7 +340,8 @@ impl Pools {
         self.held.hear(&resolution.tenant, rank);
     }
 
-    /// Verifies the next connections to the cluster's own servers against these roots. Open connections stay.
+    /// Sets the root certificates that verify new connections to the cluster's own servers. Open connections are not
+    /// affected.
     pub(crate) fn trust(&self, roots_pem: String) {
         self.roots_pem.lock().clone_from(&roots_pem);
         let pool_cache = self.account.pool_cache.lock();
@@ -384,13 +390,13 @@ impl Pools {
         }
     }
 
-    /// Drains a pool with an old credential, and closes it once no caller can be waiting on it. It keeps its share of
-    /// the budget until then.
+    /// Drains a pool with an old credential, and closes the pool once every waiting caller has got a connection or
+    /// timed out. The pool keeps its share of the budget until then.
     fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
-        // A new pool evicts a busy one after waiting for `a_while`. Make this one evictable in half that time, so that
-        // it is chosen first.
+        // A caller that needs capacity evicts a busy pool after waiting for `a_while`. Make the draining pool
+        // evictable in half that time, so that it is evicted before any busy pool.
         let in_hand_until = Instant::now() + self.a_while() / 2;
         self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
@@ -402,8 +408,8 @@ impl Pools {
         });
     }
 
-    /// Closes all pools and waits for their connections to be released. Returns the acknowledgements that tell the
-    /// registry that this process holds no credential any more.
+    /// Closes all pools and waits for their connections to be released. Returns acknowledgements for the registry.
+    /// They report that this process no longer holds any credential.
     pub(crate) async fn close(&self) -> Vec<Acknowledgement> {
         self.closing.cancel();
         let all = self.account.pool_cache.lock().take_all();
@@ -411,7 +417,7 @@ impl Pools {
         self.held.take_all().await
     }
 
-    /// How many pools are kept open, and their connections.
+    /// Counts the open pools and their connections.
     #[cfg(feature = "metrics")]
     pub(crate) fn sizes(&self) -> PoolSizes {
         let pool_cache = self.account.pool_cache.lock();
@@ -421,7 +427,7 @@ impl Pools {
             PoolSizes {
                 pools: sizes.pools + 1,
                 idle: sizes.idle + idle,
-                // The two numbers are not read atomically.
+                // `all` and `idle` are read at different moments, so `idle` may be the larger number.
                 in_use: sizes.in_use + all.saturating_sub(idle),
             }
         })
@@ -506,7 +512,7 @@ fn precedes(key: &PoolKey, newest: Rank) -> bool {
     (key.rank.0, key.rank.1) == (newest.0, newest.1) && key.rank.2 < newest.2
 }
 
-/// Whether the pool's group has had an election since it was opened.
+/// Whether the pool's group has elected a primary since the pool was opened.
 fn is_of_older_epoch(key: &PoolKey, newest: Rank) -> bool {
     key.rank.0 == newest.0 && key.rank.1 < newest.1
 }
@@ -516,13 +522,13 @@ fn rank(resolution: &Resolution) -> Rank {
     (placement.0, epoch.0, credential)
 }
 
-/// Whether one of the PEM's certificates has this SHA-256; an empty pin means that none was given.
+/// Whether `pin` is the SHA-256 hash of a certificate in `pem`. An empty `pin` accepts any `pem`.
 fn is_pinned(pem: &str, pin: &[u8]) -> bool {
     let mut certs = CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(Result::ok);
     pin.is_empty() || certs.any(|cert| Sha256::digest(&cert)[..] == *pin)
 }
 
-/// Closes a pool after its connections in use have finished, and returns its share of the budget.
+/// Closes a pool, waits until its busy connections are released, and returns the pool's share of the budget.
 async fn shut(open: OpenPool) -> Option<Share> {
     open.gate.close(&open.pool);
     open.pool.close().await;

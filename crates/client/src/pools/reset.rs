@@ -19,9 +19,10 @@ pub(crate) const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RE
 /// The SQLSTATE for a statement in a failed transaction.
 const IN_FAILED_TRANSACTION: &str = "25P02";
 
-/// Resets a session to its initial state. Returns false if that fails, in which case it must not be reused.
+/// Resets a session to its initial state. Returns false if the reset fails. The session must then not be reused.
 ///
-/// It never returns an error, because sqlx would then shut down TLS and wait for a reply that the server never sends.
+/// This function never returns an error. If the release hook returned an error, sqlx would shut down TLS and wait for
+/// a reply that the server never sends.
 pub(super) async fn reset(session: &mut PgConnection) -> bool {
     match clean(session).await {
         Ok(()) => true,

@@ -1,8 +1,9 @@
-//! Tracks which standbys are reachable, so that reads do not wait for one that is down.
+//! Tracks which standbys are reachable, so that reads do not wait for a standby that is down.
 //!
-//! A read tries each standby, and then the primary. A standby is used if it accepts TCP connections, which is checked
-//! at most once a second. Before a new pool is returned, a login must also succeed; if it fails, the standby is skipped
-//! for a while. Logins fail while a standby starts, or until it has replayed a new database or credential.
+//! A read tries each standby, and then the primary. A standby is used if it accepts TCP connections. This is checked
+//! at most once a second. A new pool must also log in once before a caller gets it. If the login fails, the standby is
+//! skipped for a while. Logins fail while a standby is starting, and while it has not yet replayed the creation of the
+//! tenant's database or credential.
 
 use std::{
     collections::HashMap,
@@ -22,7 +23,8 @@ const LOGIN: Duration = Duration::from_secs(2);
 /// How long a standby is skipped after a failed login.
 const REST: Duration = Duration::from_secs(5);
 
-/// The order in which a tenant tries the standbys. It differs between tenants, which spreads their reads.
+/// The order in which to try the standbys for a tenant. The order differs between tenants, so that reads are spread
+/// over the standbys.
 pub(super) fn in_order<'a>(
     standbys: &'a [Host],
     tenant: &TenantId,
@@ -34,7 +36,7 @@ pub(super) fn in_order<'a>(
     standbys[first..].iter().chain(&standbys[..first])
 }
 
-/// What is known of each standby.
+/// The cached reachability of each standby.
 #[derive(Default)]
 pub(super) struct StandbyTracker(Mutex<HashMap<Host, StandbyStatus>>);
 
@@ -51,7 +53,7 @@ impl StandbyTracker {
             if now < known.until {
                 return known.answers;
             }
-            // This caller probes; the others use the previous result meanwhile.
+            // This caller probes the standby. Meanwhile, other callers use the previous result.
             known.until = now + KNOCK;
         }
         let knocked = timeout(KNOCK, TcpStream::connect((host.host.as_str(), host.port))).await;

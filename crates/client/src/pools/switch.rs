@@ -1,4 +1,5 @@
-//! Holds (pauses) a tenant's pools while it switches to another group, and then points them to its current primary.
+//! Holds (pauses) a tenant's pools while the tenant switches to another group. Afterwards, points the pools to the
+//! tenant's current primary.
 
 use std::{sync::Arc, time::Instant};
 
@@ -7,20 +8,20 @@ use super::{Access, OpenPool, Pools, environment, key, rank};
 use crate::{Host, Resolution, TenantId};
 
 impl Pools {
-    /// Begins, continues or ends the tenant's hold. Returns whether it is held.
+    /// Begins, continues or ends the tenant's hold. Returns whether the tenant is held afterwards.
     pub(super) fn follow_switch(&self, resolution: &Resolution) -> bool {
         let (tenant, placement) = (resolution.tenant.as_str(), resolution.placement.0);
         let mut pool_cache = self.account.pool_cache.lock();
         let held_at = pool_cache.held_at(tenant);
         let has_moved = held_at.is_some_and(|held_at| held_at < placement);
-        // After the switch, the new primary may not have admitted the tenant yet.
+        // The hold may continue after the switch, because the new primary may not accept the tenant's logins yet.
         if resolution.is_switching() || has_moved && resolution.is_changing_primary() {
             for open in pool_cache.hold(tenant, placement) {
                 open.gate.hold(&open.pool, &open.runtime);
             }
             drop(pool_cache);
             if !has_moved {
-                // An election in the source group closes the pools as usual.
+                // If the source group has elected a new primary meanwhile, close the outdated pools as usual.
                 self.leave(&resolution.tenant, rank(resolution));
             }
             return true;
@@ -51,7 +52,7 @@ impl Pools {
         }
         drop(pool_cache);
         self.abandon(lost);
-        // Reads that are under way finish on the new primary. Later ones get a pool for a standby.
+        // Callers that already have a read pool finish on the new primary. Later callers get a new pool for a standby.
         readers.into_iter().for_each(|one| self.hand_over(one));
         false
     }
@@ -62,7 +63,8 @@ impl Pools {
         pools.iter().any(|open| open.gate.was_held(since))
     }
 
-    /// Ends a hold when a resolve shows that the tenant is serving, although the watch has not reported that yet.
+    /// Ends a hold when a direct lookup shows that the tenant is serving again, without waiting for the watch to
+    /// report the change.
     pub(crate) fn end_hold(&self, serving: &Resolution) {
         let held_at = self.account.pool_cache.lock().held_at(serving.tenant.as_str());
         if held_at.is_some() {

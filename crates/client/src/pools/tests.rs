@@ -1,4 +1,4 @@
-//! Tests of the connection budget and of pools superseding each other, without connecting.
+//! Tests of the connection budget and of the replacement of outdated pools. They need no PostgreSQL server.
 
 use std::cell::Cell;
 
@@ -92,7 +92,7 @@ async fn budget_is_shared_by_all_pools() {
 }
 
 #[tokio::test]
-async fn reads_share_the_primarys_pool_without_a_standby() {
+async fn reads_use_the_pool_of_the_primary_if_there_is_no_standby() {
     let (pools, tenant) = (pools(10, 100), resolution(1, 1));
     get(&pools, &tenant).await.unwrap();
     let unseal = async || -> Result<GetCredentialResponse, Error> { panic!("the pool is already open") };
@@ -100,9 +100,9 @@ async fn reads_share_the_primarys_pool_without_a_standby() {
     assert_eq!(pools.sizes().pools, 1);
 }
 
-/// If each caller waited for an idle pool in turn, the later ones would time out.
+/// If the callers waited for an idle pool one after another, the last callers would time out.
 #[tokio::test]
-async fn concurrent_callers_do_not_wait_for_idle_pools_in_turn() {
+async fn concurrent_callers_wait_for_idle_pools_in_parallel() {
     let crowd = 2 * Limits::default().patience.as_millis() / LENT.as_millis();
     let limits = Limits { connections_max: 8, connections_per_pool_max: 4, ..Limits::default() };
     let pools = within(limits, Arc::default());
@@ -142,7 +142,7 @@ async fn pools_of_a_suspended_or_removed_tenant_are_closed() {
 }
 
 #[tokio::test]
-async fn evicted_pool_is_not_drained_like_one_with_an_old_credential() {
+async fn evicted_pool_is_closed_without_draining() {
     let limits = Limits { pools_max: 1, patience: Duration::from_secs(600), ..Limits::default() };
     let pools = within(limits, Arc::default());
     let evicted = get(&pools, &resolution(1, 1)).await.unwrap();
@@ -151,7 +151,8 @@ async fn evicted_pool_is_not_drained_like_one_with_an_old_credential() {
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
 }
 
-/// Without a shared timeout, each waiting caller would make its own attempt after the previous one failed.
+/// The callers' timeouts run at the same time. Otherwise, each caller would make its own attempt after the previous
+/// caller had failed.
 #[tokio::test]
 async fn callers_waiting_for_a_pool_that_cannot_open_fail_together() {
     let (pools, tenant) = (pools(10, 100), resolution(1, 1));
@@ -164,11 +165,11 @@ async fn callers_waiting_for_a_pool_that_cannot_open_fail_together() {
     let all = (0..20).map(|_| pools.get(&tenant, Access::Write, unseal));
     let all = futures::future::join_all(all).await;
     assert!(all.iter().all(Result::is_err));
-    assert!(tries.get() <= 3, "the callers made {} attempts in turn", tries.get());
+    assert!(tries.get() <= 3, "the callers made {} attempts, one after another", tries.get());
 }
 
 #[tokio::test]
-async fn queued_callers_get_exhausted_when_the_budget_is_full() {
+async fn queued_callers_get_an_exhausted_error_when_the_budget_is_used_up() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let _all = pools.share(|| ()).await.unwrap();
     for result in futures::future::join_all((0..5).map(|_| get(&pools, &tenant))).await {
@@ -177,7 +178,7 @@ async fn queued_callers_get_exhausted_when_the_budget_is_full() {
 }
 
 #[tokio::test]
-async fn queued_caller_gets_the_error_that_blocks_the_first_caller() {
+async fn error_of_a_queued_caller_reflects_what_the_first_caller_is_waiting_for() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let all = pools.share(|| ()).await.unwrap();
     // Each `ahead` future is polled only once, so it stays stuck in front of the next caller.
@@ -238,7 +239,7 @@ async fn no_pool_opens_for_a_suspended_tenant_or_with_another_roles_credential()
 }
 
 #[test]
-fn empty_pin_is_accepted_and_an_unmatched_pin_is_not() {
+fn empty_pin_is_accepted_and_an_unmatched_pin_is_rejected() {
     assert!(is_pinned("", &[]));
     assert!(!is_pinned("", &[1; 32]));
 }
@@ -339,7 +340,7 @@ async fn two_callers_with_half_a_share_each_do_not_deadlock() {
 }
 
 #[tokio::test]
-async fn each_fleet_keeps_its_own_limit_and_an_unused_fleet_does_not_raise_the_total() {
+async fn each_fleet_stays_within_its_own_limit_and_an_unused_fleet_does_not_raise_the_process_limit() {
     let large = beside(&pools(10, 8), 12, 4);
     let (small, _without_pools) = (beside(&large, 4, 4), beside(&large, 100, 4));
     let oldest = get(&large, &resolution(1, 1)).await.unwrap();

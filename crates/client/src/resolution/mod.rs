@@ -103,12 +103,13 @@ impl Resolution {
         &self.home.read
     }
 
-    /// Whether a provider runs the tenant's server.
+    /// Whether an external provider runs the tenant's server.
     pub fn is_external(&self) -> bool {
         self.home.is_external
     }
 
-    /// The roots of the server's certificate: the cluster's, or the provider's if the server is external.
+    /// The root certificates that verify the server. These are the cluster's roots, or the provider's roots if the
+    /// server is external.
     pub fn server_ca_pem(&self) -> &str {
         &self.home.server_ca_pem
     }
@@ -129,12 +130,12 @@ impl Resolution {
         self.state == State::Active && self.home.write.is_some()
     }
 
-    /// Whether only an election or a switch keeps the tenant from serving.
+    /// Whether the tenant is active, but waits for its group to elect a primary or for a switch to another group.
     pub(crate) fn is_changing_primary(&self) -> bool {
         self.state == State::Active && self.home.changing_primary
     }
 
-    /// Whether the tenant is paused for the switch of an online move.
+    /// Whether the tenant is paused while an online move switches it to another group.
     pub(crate) fn is_switching(&self) -> bool {
         self.is_changing_primary() && self.home.switching
     }
@@ -199,7 +200,8 @@ impl TryFrom<v1::Resolution> for Resolution {
     }
 }
 
-/// Skips values of a type that only a newer registry knows: they must not keep the tenant from resolving.
+/// Parses a tenant's settings. A newer registry may send values of an unknown type. Those values are skipped, so that
+/// the tenant can still be resolved.
 fn known_settings(wire: prost_types::Struct) -> BTreeMap<String, Setting> {
     let known = |(name, value)| Some((name, text::setting_from_wire(&value)?));
     wire.fields.into_iter().filter_map(known).collect()

@@ -4,8 +4,8 @@
 //! t_0123456789ab_aScho-ray⏎Dcho-ray.example⏎
 //! └ database ──┘   └ slug
 //! ```
-//! A string that occurs inside another one is not stored again. That nearly always applies to the database and the
-//! slug.
+//! A string that occurs inside another string is not stored again. The database name is nearly always part of the role
+//! name, and the slug is nearly always part of a claim key.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::Selector;
 
 /// Text up to this length is stored inline, without an allocation. That covers most tenants.
 const INLINE_BYTES: usize = 76;
-/// Terminates each claim key. No claim contains it.
+/// Terminates each claim key. No claim contains this character.
 const END: char = '\n';
 
 pub(crate) type Settings = BTreeMap<String, Setting>;
@@ -31,7 +31,7 @@ pub(crate) enum PackedStrings {
     Elsewhere {
         text: Box<str>,
         marks: Offsets<u16>,
-        /// The settings are only in this variant, which is smaller than `Inline`. So they do not enlarge the enum.
+        /// Only this variant has settings. It is smaller than `Inline`, so the extra field does not enlarge the enum.
         settings: Option<Arc<Settings>>,
     },
 }
@@ -159,7 +159,7 @@ impl PackedStrings {
     }
 }
 
-/// Returns the start and end of `part` in `text`, appending it if it is not there yet.
+/// Returns the start and end of `part` in `text`. Appends `part` first if `text` does not contain it.
 fn put(text: &mut String, part: &str) -> Option<(u16, u16)> {
     let at = text.find(part).unwrap_or(text.len());
     if at == text.len() {

@@ -1,4 +1,4 @@
-//! Typed clients of every service, all over the failover channel.
+//! Typed clients for the registry's gRPC services. They share one failover channel.
 
 use reeve_pki::connector;
 use reeve_pki::connector::MESSAGE_BYTES_MAX;
@@ -42,14 +42,14 @@ pub struct Api {
 }
 
 impl Api {
-    /// Uses these nodes with this identity. Connections are opened on first use.
+    /// Creates clients that call `nodes` and authenticate with `credentials`. Connections are opened on first use.
     pub fn connect(nodes: &[String], credentials: &Credentials) -> Result<Api, Error> {
         let connector = connector(credentials, ExpectedNode::AnyNode)
             .map_err(|e| Error::Invalid { what: "credentials", why: e.to_string() })?;
         Api::over(nodes, &connector, &Tuning::default())
     }
 
-    /// Uses these nodes with a custom connector.
+    /// Creates clients that call `nodes` through a custom connector.
     pub fn over(nodes: &[String], connector: &Connector, tuning: &Tuning) -> Result<Api, Error> {
         Ok(Api { channel: Failover::new(nodes, connector, tuning)? })
     }

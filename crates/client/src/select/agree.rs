@@ -13,7 +13,8 @@ use crate::{Error, Refused, Resolution};
 pub struct Mismatch {
     /// The kind of the first selector, and its tenant.
     pub one: (Kind, TenantId),
-    /// The kind of the conflicting selector, and its tenant; `None` if it matches no active tenant.
+    /// The kind of the conflicting selector, and its tenant. The tenant is `None` if the selector matches no active
+    /// tenant.
     pub other: (Kind, Option<TenantId>),
 }
 
@@ -38,8 +39,8 @@ pub(crate) fn agree(
         }
     }
     match (found, failed) {
-        // One selector resolves, and another is unknown or not serving. Report the same mismatch as for two different
-        // tenants, so as not to reveal which tenants exist.
+        // One selector resolves, but the tenant of another selector is unknown or not serving. Report the same
+        // mismatch as for two different tenants, so that the response does not reveal which tenants exist.
         (Some((first, one)), Some((kind, error))) if is_known(&error) => {
             Err(mismatch(first, &one, kind, None))
         }

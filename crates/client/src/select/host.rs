@@ -10,8 +10,8 @@ use crate::{Error, Refused, Selector};
 
 const FORWARDED: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The client's IP address. A server with its own accept loop adds it to each request's extensions. It is not needed
-/// with axum's `into_make_service_with_connect_info` or with tonic.
+/// The client's IP address. If your server has its own accept loop, add a `Peer` to each request's extensions. This is
+/// not needed with axum's `into_make_service_with_connect_info` or with tonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer(pub IpAddr);
 
@@ -31,15 +31,18 @@ impl Hosts {
         Ok(self)
     }
 
-    /// Trusts `X-Forwarded-Host` instead of `Host` from this proxy address or range. The proxy must overwrite any value
-    /// that clients send. The header is ignored from other addresses, and rejected if the peer's address is unknown.
+    /// Adds the address or address range of a trusted proxy. For requests from that proxy, `X-Forwarded-Host` is used
+    /// instead of `Host`. The proxy must overwrite any value that clients send in that header.
+    ///
+    /// In requests from other addresses, `X-Forwarded-Host` is ignored. If the peer's address is unknown, a request
+    /// with that header is rejected.
     pub fn behind(mut self, proxies: &str) -> Result<Hosts, Error> {
         let proxies = Cidr::parse(proxies).map_err(|e| invalid("proxies", e))?;
         self.proxies.push(proxies);
         Ok(self)
     }
 
-    /// The tenant's domain; none when the host is shared, or missing.
+    /// Returns a selector for the request's host. Returns `None` if the host is shared or the request has no host.
     pub(super) fn read(&self, head: &Head<'_>) -> Result<Option<Selector>, Refused> {
         let Some(host) = self.host(head)? else {
             return Ok(None);
@@ -69,7 +72,8 @@ impl Hosts {
     }
 }
 
-/// The host from `:authority`, an absolute request target or `Host`. The request is rejected if they differ.
+/// Returns the host from the URI (`:authority` or an absolute request target) or from the `Host` header. Rejects the
+/// request if both are present and they differ.
 fn requested_host<'a>(head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
     let host = only(head.headers, &HOST)?;
     let authority = head.uri.authority().map(http::uri::Authority::as_str);

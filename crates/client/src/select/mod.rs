@@ -3,8 +3,7 @@
 //! ```text
 //! Host, headers, bearer token ─► Select::read ─► candidates (one per kind present) ─► resolve each ─► they must agree
 //! ```
-//! Nothing here blocks. A selector that is present but malformed rejects the request; it is never skipped in favour of
-//! another.
+//! Nothing here blocks. If any selector is malformed, the request is rejected, even if another selector is valid.
 
 mod agree;
 mod bearer;
@@ -35,9 +34,12 @@ use crate::{Refused, Selector};
 /// let by_name = Select::domain().or(Select::header(HeaderName::from_static("x-tenant")));
 /// # let _ = by_name;
 /// ```
-/// `a.or(b)` requires one of the two, `a.and(b)` requires both, and `a.beside(b)` requires `a` and checks `b` if
-/// present. Do not use `or` to authenticate by token: a request without a token passes with the other selector. All
-/// configured selectors that a request contains must resolve to the same tenant. Unconfigured ones are ignored.
+/// `a.or(b)` requires at least one of the two selectors. `a.and(b)` requires both. `a.beside(b)` requires `a`, and
+/// checks `b` only if the request contains it. Do not use `or` to authenticate by token, because a request without a
+/// token would be accepted on the other selector alone.
+///
+/// If a request contains several of the configured selectors, they must all resolve to the same tenant. Selectors that
+/// are not configured are ignored.
 #[derive(Clone)]
 pub struct Select(Rule);
 
@@ -79,7 +81,8 @@ pub struct SelectorCandidate {
     pub selector: Selector,
     /// The verified token; `None` for other kinds.
     pub token: Option<Verified>,
-    /// The other tenants that the token names. One of them may take the place of `selector`.
+    /// The other tenants that the token names. If the request's other selectors choose one of these tenants, it
+    /// replaces `selector`.
     pub(crate) alternatives: Vec<Selector>,
 }
 
@@ -98,8 +101,8 @@ impl Select {
         Select(Rule::Domain(hosts))
     }
 
-    /// Selects by a header's value. Anyone who can set the header chooses the tenant, so make sure that only your proxy
-    /// can, or also require a token.
+    /// Selects by a header's value. Anyone who can set the header can choose the tenant. Either make sure that only
+    /// your proxy can set the header, or also require a token.
     pub fn header(name: HeaderName) -> Select {
         Select(Rule::Header(name))
     }
@@ -120,7 +123,7 @@ impl Select {
         Select(Rule::Beside(self.0.into(), other.0.into()))
     }
 
-    /// Requires both selectors, and that they resolve to the same tenant.
+    /// Requires both selectors. They must resolve to the same tenant.
     pub fn and(self, other: Select) -> Select {
         Select(Rule::And(self.0.into(), other.0.into()))
     }
@@ -141,7 +144,7 @@ impl Select {
 }
 
 impl Rule {
-    /// Adds the selectors that are present to `wishes`, or returns what is missing or malformed.
+    /// Adds the request's selectors to `wishes`. Fails if a required selector is missing or any selector is malformed.
     fn read(&self, head: &Head<'_>, wishes: &mut Vec<SelectorCandidate>) -> Read {
         let wish = match self {
             Rule::Domain(hosts) => hosts.read(head)?.map(SelectorCandidate::domain),
@@ -171,7 +174,7 @@ impl Rule {
 
 type Read = Result<(), Refused>;
 
-/// Requires either selector. A malformed one rejects the request even if the other is valid.
+/// Requires either selector. If one selector is malformed, the request is rejected even if the other is valid.
 fn either(left: Read, right: Read) -> Read {
     match (left, right) {
         (Err(refused), _) | (_, Err(refused)) if !refused.is_absence() => Err(refused),
@@ -208,8 +211,8 @@ fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Selector>, Re
     })
 }
 
-/// A header's only value. A repeated header is rejected, even with equal values, because proxies may differ in which
-/// one they read.
+/// Returns a header's only value. A repeated header is rejected, because different proxies may read different
+/// occurrences. This applies even if the values are equal.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refused> {
     let refused = |why| Refused::Malformed { what: "a header that names the tenant", why };
     let mut values = headers.get_all(name).iter();

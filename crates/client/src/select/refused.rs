@@ -1,7 +1,7 @@
 //! The reasons for rejecting a request, and the status and message of each.
 //!
-//! The client gets a status, a stable reason and a fixed message. The response neither repeats the request nor reveals
-//! which other tenants exist.
+//! The client gets a status, a stable reason and a fixed message. The response does not echo any part of the request,
+//! and does not reveal which other tenants exist.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ const REGISTRY_PAUSE: Duration = Duration::from_secs(1);
 /// | 403 | `TENANT_MISMATCH` | two selectors do not resolve to the same tenant |
 /// | 404 | `TENANT_NOT_FOUND` | no tenant matches |
 /// | 421 | `HOST_IS_ADDRESS` | the host is an IP address |
-/// | 503 | `TENANT_NOT_SERVING` `TENANT_MOVING` `REGISTRY_UNAVAILABLE` `BUSY` | with `Retry-After` |
+/// | 503 | `TENANT_NOT_SERVING` `TENANT_MOVING` `REGISTRY_UNAVAILABLE` `DATABASE_UNAVAILABLE` `BUSY` | with `Retry-After` |
 /// | 500 | `INTERNAL` | this service's certificate or settings are wrong; see its log |
 ///
-/// gRPC callers find the reason in `reeve-reason`, and the pause in `grpc-retry-pushback-ms`.
+/// For gRPC, the reason is in the metadata key `reeve-reason`, and the retry delay is in `grpc-retry-pushback-ms`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
@@ -73,12 +73,12 @@ impl Refused {
         self.details().reason
     }
 
-    /// When the same request may be sent again, if waiting helps.
+    /// How long to wait before sending the same request again. `None` if a retry would not help.
     pub fn retry_after(&self) -> Option<Duration> {
         self.details().retry_after
     }
 
-    /// Whether a selector is only missing, so that another one may be used instead.
+    /// Whether the selector is missing, as opposed to invalid. In that case, another selector may be used.
     pub(crate) fn is_absence(&self) -> bool {
         matches!(self, Refused::Unnamed | Refused::TokenMissing)
     }

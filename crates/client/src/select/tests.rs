@@ -50,7 +50,7 @@ fn an_international_shared_host_matches_what_browsers_send() {
 }
 
 #[test]
-fn host_is_read_only_from_the_target_and_the_host_header() {
+fn host_comes_only_from_the_request_target_or_the_host_header() {
     let select = Select::domain();
     let hosts =
         |target: &str, headers: &[(&str, &str)]| read_from(Some("10.0.0.1"), &select, target, headers);
@@ -114,7 +114,7 @@ fn every_selector_in_the_request_is_read() {
     assert_eq!(
         read(&select, &[host, ("authorization", "Basic dXNlcg==")]),
         "domain a.example",
-        "another scheme is not a bearer token"
+        "Basic authorization must not count as a bearer token"
     );
     assert_eq!(read(&select, &[]), "TOKEN_MISSING");
     let turned = Select::token(FakeVerifier).or(Select::domain());
@@ -194,7 +194,7 @@ fn malformed_bearer_value_is_an_invalid_token() {
 }
 
 #[test]
-fn beside_checks_the_host_but_still_requires_the_token() {
+fn token_is_still_required_when_the_host_is_an_optional_selector() {
     let hosts = Hosts::default().shared("api.example").unwrap();
     let select = Select::token(FakeVerifier).beside(Select::domain_of(hosts));
     let (token, host) = (("authorization", "Bearer ok-a"), ("host", "a.example"));

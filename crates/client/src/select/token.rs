@@ -4,9 +4,9 @@ use serde_json::{Map, Value};
 
 use crate::Selector;
 
-/// Verifies a bearer token and returns its tenant. It must not block, so load keys in advance.
+/// Verifies a bearer token and returns its tenant. An implementation must not block, so load its keys in advance.
 pub trait Verify: Send + Sync {
-    /// Verifies the token completely. Use only the claims that this returns.
+    /// Verifies the token completely. Callers should trust only the claims in the returned value.
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken>;
 
     /// Like [`verify`](Verify::verify), for a token that may name several tenants. `Verified` holds the first tenant,
@@ -19,11 +19,13 @@ pub trait Verify: Send + Sync {
 /// The contents of a verified token.
 #[derive(Clone, PartialEq)]
 pub struct Verified {
-    /// The token's tenant. If the token names several, `TenantLayer` sets this to the one that the request selected.
-    /// `TenantInterceptor` cannot wait for the lookups that decide this, and leaves the token's first tenant here. So
-    /// behind an interceptor, take the tenant from the call's `TenantDb` instead.
+    /// The token's tenant.
+    ///
+    /// If the token names several tenants, `TenantLayer` looks them up and sets this field to the tenant that the
+    /// request selected. `TenantInterceptor` cannot wait for lookups, so it leaves the token's first tenant here. If
+    /// you use the interceptor, take the tenant from the call's `TenantDb` instead.
     pub tenant: Selector,
-    /// All of its claims, for a service's own decisions.
+    /// All claims of the token, for use in the service's own checks.
     pub claims: Map<String, Value>,
 }
 

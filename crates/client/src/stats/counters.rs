@@ -1,4 +1,5 @@
-//! Counts resolves by source and outcome, and tenant mismatches, even when metrics are not exported.
+//! Counters for tenant lookups (by source and outcome) and for tenant mismatches. They are updated even when metrics
+//! are not exported.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -6,7 +7,7 @@ use super::latency::LatencyHistogram;
 use crate::Error;
 use crate::per_core::PerCore;
 
-/// Where a resolve's result came from.
+/// Where the result of a lookup came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Memory,
@@ -15,7 +16,7 @@ pub(crate) enum Source {
     Fallback,
 }
 
-/// The outcome of a resolve.
+/// The outcome of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Served,
@@ -26,9 +27,9 @@ pub(crate) enum Outcome {
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Counts by source and outcome.
+    /// The number of lookups, indexed by source and outcome.
     resolves: PerCore<[[AtomicU64; 4]; 3]>,
-    /// The latency of resolves that called a node.
+    /// The latency of lookups that called a node.
     pub(crate) resolve_latency: LatencyHistogram,
     mismatches: AtomicU64,
     watching: AtomicBool,

@@ -5,7 +5,8 @@ use std::time::Duration;
 #[cfg(feature = "metrics")]
 use prometheus_client::metrics::histogram::Histogram;
 
-/// Bucket bounds in seconds, from a LAN round trip to beyond the timeouts.
+/// The bucket bounds, in seconds. The smallest is about one LAN round trip, and the largest exceeds the default pool
+/// timeout.
 #[cfg(feature = "metrics")]
 const BUCKETS: [f64; 15] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];

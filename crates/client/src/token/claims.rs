@@ -22,7 +22,8 @@ impl Claims {
         self.0.get(name)?.as_str()
     }
 
-    /// The tenant names in a claim. If no claim has this name, it is read as a path such as `organization.id`.
+    /// Returns the tenant names in a claim. If no top-level claim is named `claim`, the name is treated as a path to a
+    /// nested claim, such as `organization.id`.
     pub(super) fn names(&self, claim: &str) -> BTreeSet<&str> {
         let nested = || {
             let mut path = claim.split('.');
@@ -46,7 +47,7 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
         Value::String(name) => names.extend([name.as_str()]),
         Value::Array(values) => values.iter().for_each(|value| collect_names(value, names)),
         // An object of objects, like Keycloak's `{"acme": {"id": "…"}}`, has tenant names as its keys. Any other
-        // object, like `{"id": "…", "name": "…"}`, does not.
+        // object, like `{"id": "…", "name": "…"}`, is ignored.
         Value::Object(map) if map.values().all(Value::is_object) => {
             names.extend(map.keys().map(String::as_str))
         }
@@ -57,7 +58,7 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
 /// Whether parsing failed because of a duplicate claim.
 pub(super) fn is_repeated(error: &serde_json::Error) -> bool {
     let message = error.to_string();
-    // The second message is serde's, for the claims that the JWT library parses itself.
+    // "duplicate field" comes from serde, when the duplicate is a field that the JWT library parses itself.
     message.starts_with(REPEATED) || message.starts_with("duplicate field")
 }
 

@@ -1,4 +1,4 @@
-//! An issuer's public keys, each with the one algorithm that it is for.
+//! An issuer's public keys. Each key is accepted for exactly one algorithm.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::Error;
 
-/// A JWKS document whose keys are not parsed yet, so that an unknown one does not fail the others.
+/// A JWKS document with its keys still as JSON. Each key is parsed separately, so that one unsupported key does not
+/// invalidate the document.
 #[derive(Deserialize)]
 struct Document {
     keys: Vec<Value>,
@@ -56,7 +57,7 @@ impl KeySet {
         Ok(KeySet { keys })
     }
 
-    /// The key with this id. Without an id, it returns the only key if there is exactly one.
+    /// Returns the key with this id. If `id` is `None`, returns a key only if the set has exactly one key.
     pub(super) fn find(&self, id: Option<&str>) -> Option<&Key> {
         match id {
             Some(id) => self.keys.get(&Some(id.to_owned())),
@@ -67,7 +68,7 @@ impl KeySet {
 }
 
 impl Key {
-    /// None for a key that is not for signatures, or whose type or algorithm is not supported.
+    /// Returns `None` if the key is not meant for signatures, or if its type or algorithm is not supported.
     fn of(jwk: &Jwk) -> Option<Key> {
         let verifies = |may: &Vec<KeyOperations>| may.contains(&KeyOperations::Verify);
         let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature))
@@ -101,7 +102,8 @@ fn kind(parameters: &AlgorithmParameters) -> Option<(AlgorithmFamily, Algorithm)
     }
 }
 
-/// Whether a key may use the `named` algorithm. A curve has one algorithm; an RSA key may use any of its family.
+/// Whether a key may use the `named` algorithm. An elliptic-curve key must use its curve's algorithm. An RSA key may
+/// use any RSA algorithm.
 fn fits(named: Algorithm, family: AlgorithmFamily, usual: Algorithm) -> bool {
     named.family() == family && (named == usual || family == AlgorithmFamily::Rsa)
 }

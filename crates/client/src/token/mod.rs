@@ -4,7 +4,7 @@
 //! token ─► size, type ─► find issuer ─► find key and its algorithm ─► signature ─► exp, nbf, iss, aud ─► tenant
 //! ```
 //! Issuers and keys are configured in advance: a token cannot trigger a key fetch or choose the algorithm. Symmetric
-//! keys are rejected, because a service that can verify with one can also sign with it.
+//! keys are rejected, because any service that holds a symmetric key could also use it to sign tokens.
 
 mod claims;
 mod keys;
@@ -24,10 +24,10 @@ use crate::{Error, Selector};
 
 /// The maximum token size. A token with 200 groups, the most that Microsoft Entra includes, is about 12 KiB.
 pub const BYTES_MAX: usize = 64 * 1024;
-/// How far the clocks of issuers may be off.
+/// The tolerated difference between an issuer's clock and the local clock, in seconds.
 const LEEWAY_S: u64 = 30;
 
-/// Verifies tokens of the issuers it knows. Clones share their keys.
+/// Verifies tokens from the configured issuers. All clones share the same keys.
 ///
 /// ```
 /// use reeve_client::{select::Select, token::{InvalidToken, Issuer, TenantClaim, Tokens, Verify}};
@@ -73,20 +73,22 @@ pub struct Issuer {
 
 /// Which of a token's claims names its tenant.
 ///
-/// The registry stores token subjects as `issuer|value`, without the claim's name. All services must therefore use the same
-/// claim for an issuer: otherwise a person whose `sub` equals a tenant's `tid` would be routed to that tenant.
+/// The registry stores token subjects as `issuer|value`, without the claim's name. All services must therefore use the
+/// same claim for an issuer. For example, if one service used `tid` and another used `sub`, the second service would
+/// route a user whose `sub` equals a tenant's `tid` to that tenant.
 ///
-/// The claim may be a string, an array, or an object of objects whose keys are the names, as Keycloak's `organization` is.
-/// A nested claim is named by its path: `active_organization.id`. A token that names several tenants is accepted only when
-/// the request's domain or header selects one of them.
+/// The claim may be a string, an array, or an object of objects, such as Keycloak's `organization`. In an object of
+/// objects, the keys are the tenant names. A nested claim is named by its path: `active_organization.id`. A token that
+/// names several tenants is accepted only when the request's domain or header selects one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TenantClaim {
-    /// `iss` and `sub`, as [`Selector::subject`]: each subject is a tenant.
+    /// Each subject is a tenant. `iss` and `sub` are passed to [`Selector::subject`].
     Subject,
-    /// `iss` and the value of this claim, as [`Selector::subject`]: the issuer's own name for the tenant.
+    /// This claim holds the issuer's own name for the tenant. `iss` and that name are passed to [`Selector::subject`].
     OfIssuer(String),
-    /// The value of this claim is the tenant's slug: only for an issuer that is trusted for all tenants.
+    /// This claim holds the tenant's slug. The issuer can then name any tenant, so use this variant only for an issuer
+    /// that you trust for all tenants.
     Slug(String),
 }
 
@@ -99,7 +101,8 @@ struct TrustedIssuer {
 impl Tokens {
     /// Trusts this issuer. `jwks` is the text of the JWKS document with its public keys.
     pub fn issuer(mut self, issuer: Issuer, jwks: &str) -> Result<Tokens, Error> {
-        // This fails if the program has already installed a provider, which works just as well.
+        // This fails if the program has already installed a crypto provider. That provider works too, so ignore the
+        // error.
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
         let keys = Arc::new(ArcSwap::from_pointee(KeySet::parse(jwks)?));
         let name = issuer.name.clone();
@@ -178,7 +181,8 @@ impl Issuer {
     }
 }
 
-/// Whether `typ` marks an access token. Issuers also sign logout tokens, events and DPoP proofs with the same keys.
+/// Whether `typ` marks an access token. A valid signature is not enough, because other kinds of JWT (logout tokens,
+/// events, DPoP proofs) may be signed with the same keys.
 fn is_to_come_in_with(typ: &str) -> bool {
     const PREFIX: &str = "application/";
     let has_prefix = typ.get(..PREFIX.len()).is_some_and(|own| own.eq_ignore_ascii_case(PREFIX));

@@ -87,7 +87,7 @@ fn good() -> Value {
     json!({ "iss": ISSUER, "aud": "ehr", "sub": "dr-lan", "tid": "cho-ray", "exp": now() + 300 })
 }
 
-/// The valid claims with one replaced; null removes it.
+/// Returns the valid claims, with the claim `name` set to `value`. A null `value` removes that claim.
 fn with(name: &str, value: Value) -> Value {
     let mut claims = good();
     let map = claims.as_object_mut().unwrap();
@@ -164,8 +164,8 @@ fn signature_must_be_from_the_key_that_the_token_names() {
     let as_three = signer.sign_as(&named(Some("three")), &good());
     assert_eq!(refusal(&tokens, &as_three), InvalidToken::UnknownKey);
     let unnamed = signer.sign_as(&named(None), &good());
-    assert_eq!(refusal(&tokens, &unnamed), InvalidToken::UnknownKey, "a key id is required with two keys");
-    assert!(believing(&signer).verify(&unnamed).is_ok(), "no key id is needed with one key");
+    assert_eq!(refusal(&tokens, &unnamed), InvalidToken::UnknownKey, "two keys require a key id");
+    assert!(believing(&signer).verify(&unnamed).is_ok(), "a single key needs no key id");
 
     let mut changed = signer.sign(&good()).split('.').map(str::to_owned).collect::<Vec<_>>();
     changed[1] = B64.encode(with("tid", json!("charite")).to_string());
@@ -198,7 +198,7 @@ fn the_key_chooses_the_algorithm() {
     let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).unwrap();
     let jwk = json!({ "kty": "OKP", "crv": "Ed25519", "x": B64.encode(pair.public_key()) });
     let tokens = Tokens::default().issuer(issuer(ISSUER, tid()), &set(&[jwk])).unwrap();
-    assert!(tokens.verify(&token).is_err(), "the only key has no id, and the token names one");
+    assert!(tokens.verify(&token).is_err(), "the token names a key id, but the only key has no id");
     let unnamed = encode(&Header::new(Algorithm::EdDSA), &good(), &edwards).unwrap();
     assert!(tokens.verify(&unnamed).is_ok());
 }
@@ -323,7 +323,7 @@ fn oversized_ambiguous_or_malformed_tokens_are_rejected() {
 }
 
 #[test]
-fn keys_can_be_replaced_and_invalid_ones_change_nothing() {
+fn keys_can_be_replaced_but_not_by_an_invalid_key_set() {
     let (signer, next) = (Signer::new("one"), Signer::new("two"));
     let tokens = believing(&signer);
     let clone = tokens.clone();

@@ -1,9 +1,9 @@
 //! Log macros and spans, which compile to nothing without the feature `tracing`.
 //!
 //! ```text
-//! request{tenant operation}       a handler that runs behind a `TenantLayer`
-//! resolve{tenant source}          debug: the tenant, and where the result came from
-//! pool{tenant access}             debug
+//! request{tenant operation}       covers a handler that is wrapped in a `TenantLayer`
+//! resolve{tenant source}          covers a tenant lookup, at debug level; `source` is where the result came from
+//! pool{tenant access}             covers a request for a pool, at debug level
 //! ```
 //! Logs name tenants by id. Slugs and domains would identify a hospital, so they are never logged.
 

@@ -14,7 +14,7 @@ const TARGET: &str = "reeve_client";
 pub(crate) struct Span(tracing::Span);
 
 impl Span {
-    /// The span of a resolve. `found` records its fields.
+    /// The span of a tenant lookup. Its fields stay empty until [`Span::found`] records them.
     #[inline]
     pub(crate) fn resolve() -> Span {
         // Return an empty span early, because even a disabled span calls into the `log` crate whenever it is created,

@@ -50,10 +50,10 @@ fn host(hospital: &str) -> String {
     format!("{hospital}.example")
 }
 
-/// A hospital's latest patient numbers. Fails if another hospital answers.
+/// Returns a hospital's latest patient numbers. Fails if the response is for a different hospital.
 async fn visits(clinic: &Clinic, hospital: &str) -> Result<Vec<String>> {
     let (answering, numbers) = clinic.visits(&host(hospital)).await?;
-    ensure!(answering == hospital, "{answering} answers for {hospital}");
+    ensure!(answering == hospital, "a request for {hospital} got the response of {answering}");
     Ok(numbers)
 }
 
@@ -68,14 +68,15 @@ async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hospitals_see_only_their_own_rows_also_during_a_leader_change() -> Result<()> {
+async fn hospitals_see_only_their_own_rows_even_during_a_leader_change() -> Result<()> {
     let fleet = Fleet::builder().schema("ehr", examples_dir()?.join("ehr")).start().await?;
     let signer = Signer::new()?;
     try_join_all(HOSPITALS.map(|hospital| onboard(&fleet, hospital))).await?;
     let jwks = fleet.dir().join("jwks.json");
     std::fs::write(&jwks, signer.jwks()?)?;
     let jwks = jwks.display().to_string();
-    // None of libpq's variables may reach a tenant's pool. `PGHOSTADDR` names a listener that expects no connection.
+    // libpq's environment variables must not affect a tenant's pool. `PGHOSTADDR` points to a decoy listener, which
+    // must never get a connection.
     let decoy = std::net::TcpListener::bind(("127.0.0.2", fleet.agents()[0].postgres().advertised_port()))?;
     decoy.set_nonblocking(true)?;
     let settings = [
@@ -108,7 +109,7 @@ async fn hospitals_see_only_their_own_rows_also_during_a_leader_change() -> Resu
     ensure!(decoy.accept().is_err(), "PGHOSTADDR redirected a pool");
 
     unknown_hosts_and_wrong_tokens_are_rejected(&clinic, &signer).await?;
-    a_token_of_several_hospitals_opens_only_those(&clinic, &signer).await?;
+    token_gives_access_only_to_the_hospitals_that_it_names(&clinic, &signer).await?;
     crate::prometheus::scrapes_every_target(&fleet, &clinic).await?;
     no_request_fails_when_the_leader_is_killed(&fleet, &clinic).await?;
     drop(clinic);
@@ -145,9 +146,12 @@ async fn unknown_hosts_and_wrong_tokens_are_rejected(clinic: &Clinic, signer: &S
     Ok(())
 }
 
-async fn a_token_of_several_hospitals_opens_only_those(clinic: &Clinic, signer: &Signer) -> Result<()> {
+async fn token_gives_access_only_to_the_hospitals_that_it_names(
+    clinic: &Clinic,
+    signer: &Signer,
+) -> Result<()> {
     let groups: Vec<String> = (0..40).map(|n| format!("elsewhere-{n}")).collect();
-    // About 44 KiB as a token.
+    // This claim makes the token about 44 KiB long.
     let large = json!({ "cho-ray": { "notes": "x".repeat(33_000) } });
     for (claim, statuses) in [
         (json!(["cho-ray"]), [200, 403]),
@@ -183,7 +187,7 @@ async fn no_request_fails_when_the_leader_is_killed(fleet: &Fleet, clinic: &Clin
     served.context("while there was no leader")?;
     ensure!(new_leader?.id() != leader.id(), "the killed node is still the leader");
     serve(1).await.context("after the new leader was elected")?;
-    // An uncached host needs a call to the registry, which shows that it still answers.
+    // This host is not cached, so the clinic must call the registry. A 404 shows that the registry still answers.
     let (status, _) = clinic.ask("GET /visits", "nobody-yet.example", None, "").await?;
     ensure!(status == 404, "an unknown host got status {status}");
     Ok(())

@@ -1,4 +1,4 @@
-//! `commit` distinguishes a committed transaction from a failed one and from one whose outcome is unknown.
+//! Tests that `commit` distinguishes three outcomes: committed, not committed, and unknown.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::support::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A write whose commit waits for a standby that does not exist. It also turns warnings off, which `commit` must undo.
+/// A write whose commit waits for a standby that does not exist. The SQL also turns warnings off. `commit` must turn
+/// them on again, because it detects a cancelled wait by PostgreSQL's warning.
 const UNREPLICATED: &str =
     "SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = error; SELECT lo_create(0)";
 const WARN: &str = "DO $$ BEGIN RAISE WARNING 'from the application'; END $$";
@@ -49,7 +50,8 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
     server.populate(1, 1).await?;
     let allow_temporary_tables = "GRANT TEMP ON DATABASE d_0 TO PUBLIC";
     server.superuser().await?.execute(allow_temporary_tables).await?;
-    // The checkpointer is the process that enables synchronous replication waits.
+    // Commits wait for a standby only after the checkpointer has read `synchronous_standby_names`. A completed
+    // CHECKPOINT shows that the checkpointer is running.
     server.superuser().await?.execute("CHECKPOINT").await?;
     let limits = Limits { patience: TIMEOUT, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
@@ -59,7 +61,8 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
 
     commit(begin(&pool, "SELECT lo_create(4242)").await?, Duration::MAX).await?;
     pool.fetch_one("SELECT FROM pg_largeobject_metadata WHERE oid = 4242").await?;
-    // The process's first warning comes outside a commit, which must not hide later ones.
+    // This process gets its first warning outside `commit`. That must not make `tracing` disable the callsite, or
+    // `commit` would miss later warnings.
     commit(begin(&pool, WARN).await?, TIMEOUT).await?;
     commit(begin(&pool, WARN_IN_DEFERRED_TRIGGER).await?, TIMEOUT).await?;
 

@@ -1,4 +1,5 @@
-//! Resolving from the cache, following the watch, and falling back while the registry is unreachable.
+//! Tests how a fleet resolves tenants from its cache, follows the watch, and falls back to expired entries while the
+//! registry is unreachable.
 
 use std::{
     sync::{Arc, Mutex},
@@ -48,7 +49,8 @@ fn fleet(cluster: &Cluster, nodes: &[&Node], watch: bool) -> Fleet {
     Fleet::builder().nodes(nodes).credentials(cluster.client()).watch(watch).build().unwrap()
 }
 
-/// A node whose responses have an unknown age, and that returns UNAVAILABLE while the returned flag is set.
+/// Starts a node whose responses do not report their staleness. While the returned flag is set, the node answers
+/// UNAVAILABLE.
 async fn sometimes_down(cluster: &Cluster) -> (Node, Arc<Mutex<bool>>) {
     let down = Arc::new(Mutex::new(false));
     let (is_down, old) = (down.clone(), answer(State::Active, None));
@@ -84,7 +86,7 @@ async fn active_tenant_is_served_while_the_registry_is_unreachable() {
     let fleet = fleet(&cluster, &[&node], false);
     fleet.resolve(&cho_ray()).await.unwrap();
     fleet.resolve(&cho_ray()).await.unwrap();
-    assert_eq!(node.calls(), 2, "a response of unknown age must not be reused");
+    assert_eq!(node.calls(), 2, "a response of unknown staleness must not be reused");
     *down.lock().unwrap() = true;
     fleet.resolve(&cho_ray()).await.unwrap();
     let never_seen = fleet.resolve(&Selector::slug("lab").unwrap()).await;
@@ -92,7 +94,7 @@ async fn active_tenant_is_served_while_the_registry_is_unreachable() {
 }
 
 #[tokio::test]
-async fn all_callers_are_served_and_one_probes_while_the_registry_is_unreachable() {
+async fn all_callers_are_served_but_only_one_calls_the_registry_while_it_is_unreachable() {
     let cluster = Cluster::new();
     let (node, down) = sometimes_down(&cluster).await;
     let fleet = fleet(&cluster, &[&node], false);
@@ -104,7 +106,7 @@ async fn all_callers_are_served_and_one_probes_while_the_registry_is_unreachable
         let all = futures::future::join_all((0..50).map(|_| fleet.resolve(&selector))).await;
         assert!(all.iter().all(Result::is_ok));
     }
-    // At most two resolves call the node, and each retries a few times.
+    // At most two of the 100 lookups call the node, and each of those retries a few times.
     let calls = node.calls() - before;
     assert!((1..30).contains(&calls), "{calls} calls for 100 requests");
     *down.lock().unwrap() = false;
@@ -140,7 +142,7 @@ async fn response_older_than_the_cache_is_ignored() {
         let found = fleet.resolve(&cho_ray()).await.unwrap();
         assert_eq!(found.tenant.as_str(), "t_00000000000b");
     }
-    assert_eq!(node.calls(), 2, "both resolves must call the node");
+    assert_eq!(node.calls(), 2, "both lookups must call the node");
 }
 
 #[tokio::test]
@@ -171,7 +173,7 @@ async fn refusal_older_than_the_cache_is_ignored() {
         let refused = fleet.resolve(&cho_ray()).await.unwrap_err();
         assert!(!refused.is_transient(), "{refused:?}");
         let gone = fleet.resolve(&cho_ray()).await;
-        assert!(gone.is_err(), "{reason:?} left a fallback: {gone:?}");
+        assert!(gone.is_err(), "{reason:?} did not evict the tenant: {gone:?}");
         assert!(node.calls() >= 4);
     }
 }
@@ -269,7 +271,8 @@ async fn not_found_is_cached_briefly() {
     assert_eq!(node.calls(), 1);
 }
 
-/// Each new watch stream of a scripted node: its `after_revision`, and a sender for its events.
+/// Yields one item for each watch stream that is opened on a fake node: the request's `after_revision`, and a sender
+/// for the stream's events.
 type Streams = mpsc::UnboundedReceiver<(u64, mpsc::UnboundedSender<Event>)>;
 
 async fn watched(cluster: &Cluster, number: u64) -> (Node, Streams) {
@@ -357,7 +360,8 @@ async fn metrics_count_resolves_until_the_fleet_is_dropped() {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
         let answer = match (*is_down.lock().unwrap(), key.as_str()) {
             (true, _) => Err(Status::unavailable("down")),
-            // This response has an unknown age, so it is only used as a fallback while the node is down.
+            // This response does not report its staleness, so the fleet reuses it only as a fallback while the node
+            // is down.
             (false, "cho-ray") => Ok(one(frame(&answer(State::Active, None)))),
             (false, "lab") => Ok(one(frame(&answer(State::Suspended, Some(Duration::ZERO))))),
             _ => {
@@ -390,7 +394,7 @@ async fn metrics_count_resolves_until_the_fleet_is_dropped() {
         resolves("registry", "failed", 1),
         resolves("registry", "not_serving", 1),
         resolves("memory", "served", 0),
-        // Four for the resolves with source `registry`, and one for the failed call that used the fallback.
+        // Five lookups called the node: the four with source `registry`, and the lookup that then used the fallback.
         "reeve_client_resolve_duration_seconds_count 5".to_owned(),
         "reeve_client_watch_connected 0".to_owned(),
         "reeve_client_pools 0".to_owned(),
@@ -433,8 +437,8 @@ async fn metrics_show_the_watch_connection_and_cache_staleness() {
     .await;
 }
 
-/// Starts two nodes, and sends an empty listing from the one that the watch connects to. Then runs `then`, and checks
-/// that the watch resumes on the other node.
+/// Starts two nodes and a watch. The node that the watch connects to sends an empty listing. This function then calls
+/// the closure, and checks that the watch resumes on the other node.
 async fn is_resumed_elsewhere_after(then: impl AsyncFnOnce(&mpsc::UnboundedSender<Event>)) {
     let cluster = Cluster::new();
     let ((one, mut at_one), (two, mut at_two)) = (watched(&cluster, 1).await, watched(&cluster, 2).await);

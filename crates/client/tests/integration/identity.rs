@@ -1,4 +1,5 @@
-//! A service's certificate is renewed in memory and on disk, once for all processes that share the files.
+//! Tests that a service's certificate is renewed in memory and on disk. Processes that share the identity files also
+//! share one renewal.
 
 use std::{
     fs,
@@ -17,7 +18,7 @@ use tonic::Status;
 
 use crate::support::*;
 
-/// The lifetime of the first certificate, which is so short that it is due for renewal at once.
+/// The lifetime of the first certificate. It is so short that the certificate is due for renewal at once.
 const MOMENTS: Duration = Duration::from_secs(8);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -74,7 +75,7 @@ fn fleet(nodes: &[&Node], files: IdentityFiles) -> Fleet {
 /// Waits until a certificate has expired.
 async fn end_of(certificate: &Credentials) {
     let left = certificate.not_after().duration_since(SystemTime::now());
-    // One more second, because certificate times are checked in seconds.
+    // Wait one more second, because certificate times are compared in whole seconds.
     tokio::time::sleep(left.unwrap_or_default() + Duration::from_secs(1)).await;
 }
 
@@ -88,7 +89,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn processes_that_share_an_identity_renew_it_once_and_work_after_the_old_certificate_expires() {
+async fn one_renewal_keeps_all_processes_that_share_an_identity_working_after_expiry() {
     let registry = Registry::new();
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
@@ -97,7 +98,8 @@ async fn processes_that_share_an_identity_renew_it_once_and_work_after_the_old_c
     let fleets = [fleet(&[&one, &other], files.clone()), fleet(&[&one, &other], files.clone())];
     until("the next certificate", || files.credentials().unwrap().serial() != first.serial()).await;
     end_of(&first).await;
-    // Stop the first node: an open connection would keep working, but a new one needs the new certificate.
+    // Stop the first node, so that its clients must reconnect. An open connection would keep working with the expired
+    // certificate, but a new connection needs the renewed certificate.
     drop(one);
     for fleet in &fleets {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
@@ -115,7 +117,7 @@ async fn certificate_is_renewed_in_memory_if_the_files_are_not_writable() {
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
     let first = files.credentials().unwrap();
-    // Directories block the paths of the staged key and of the lock file.
+    // Make writing fail by creating directories at the paths of the staged key and the lock file.
     fs::create_dir(folder.path().join("client.key.next")).unwrap();
     fs::create_dir(folder.path().join("client.crt.lock")).unwrap();
     let (one, other) = (registry.node(1).await, registry.node(2).await);
@@ -144,7 +146,7 @@ fn interrupted_renewal_is_completed_and_a_mismatched_key_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
     let ((chain, key), (_, foreign)) = (registry.first(), registry.first());
-    // The chain was renamed, and the key was not.
+    // Simulate an interrupted renewal: the new chain is already in place, but the staged key is not renamed yet.
     fs::write(folder.path().join("client.crt"), &chain).unwrap();
     fs::write(folder.path().join("client.key.next"), &foreign).unwrap();
     assert!(files.credentials().is_err(), "the staged key belongs to another certificate");
@@ -156,7 +158,7 @@ fn interrupted_renewal_is_completed_and_a_mismatched_key_is_rejected() {
 }
 
 #[tokio::test]
-async fn persons_certificate_is_not_renewed() {
+async fn certificate_of_a_person_is_not_renewed() {
     let registry = Registry::new();
     let node = registry.node(1).await;
     let own = KeyRequest::generate().unwrap();

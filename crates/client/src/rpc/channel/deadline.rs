@@ -8,7 +8,7 @@ const HEADER: &str = "grpc-timeout";
 /// The timeout of a call that sets no deadline.
 const DEFAULT: Duration = Duration::from_secs(10);
 
-/// When the caller stops waiting; none for streams, which end when either side is done.
+/// The time at which the caller stops waiting. It is `None` for a stream that runs until either side closes it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(Option<Instant>);
 

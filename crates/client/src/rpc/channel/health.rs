@@ -1,4 +1,4 @@
-//! Tracks each node's failures and how long to back off from it.
+//! Tracks each node's failures, and how long to wait before calling that node again.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,12 @@
-//! Decides when to send a slow call to a second node as well. The caller passes in the time.
+//! Decides when to *hedge* a slow call, which means sending it to a second node as well. This module never reads the
+//! clock; the caller passes in the current time.
 //!
 //! A hung node delays each call until its timeout, but sending every call twice would double the load just when nodes
-//! are slow. So a call is hedged only if it is slower than 95% of recent calls, if the small hedge budget allows it,
-//! and if no node has asked clients to back off.
+//! are slow. So a call is hedged only if all of these are true:
+//!
+//! - The call is slower than 95% of recent calls.
+//! - The small hedge budget is not used up.
+//! - No node has asked clients to back off.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +18,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const TIMEOUT_MAX: Duration = Duration::from_millis(500);
 /// Each call adds this much to the hedge budget, so one call in twenty may be hedged.
 const EARNED: f64 = 0.05;
-/// The maximum hedge budget. `SAVED_FIRST` is the initial one.
+/// The maximum hedge budget. The budget starts at `SAVED_FIRST`.
 const SAVED_MAX: f64 = 3.0;
 const SAVED_FIRST: f64 = 1.0;
 
@@ -45,7 +49,7 @@ impl Hedge {
         recent[recent.len() * 95 / 100].clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
-    /// Whether a slow call may be hedged now. If so, it is charged to the budget.
+    /// Whether a slow call may be hedged now. If so, subtracts one hedge from the budget.
     pub(super) fn may_ask(&mut self, now: Instant) -> bool {
         if self.quiet_until.is_some_and(|until| now < until) || self.saved < 1.0 {
             return false;

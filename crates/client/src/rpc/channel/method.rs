@@ -1,4 +1,4 @@
-//! Decides from its signature whether an RPC may be retried or hedged.
+//! Decides whether an RPC may be retried or hedged, based on the RPC's signature.
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
@@ -13,7 +13,7 @@ use reeve_proto::Signature;
 pub(crate) struct Method {
     pub(crate) shape: StreamKind,
     repeat: RetryPolicy,
-    /// How long one node may take before the next is asked; none for calls that wait on purpose.
+    /// How long to wait for one node before trying the next. `None` for calls that are expected to block.
     pub(crate) timeout: Option<Duration>,
     /// Whether a slow call may also be sent to a second node.
     pub(crate) is_hedged: bool,
@@ -59,7 +59,7 @@ impl Method {
         METHODS.get(path).copied().unwrap_or(Method::UNKNOWN)
     }
 
-    /// Whether this request may be sent again although an earlier try may have arrived.
+    /// Whether this request may be sent again, even if an earlier attempt has reached a node.
     pub(crate) fn may_repeat(&self, frame: &[u8]) -> bool {
         match self.repeat {
             RetryPolicy::Always => true,
@@ -72,8 +72,9 @@ impl Method {
 fn describe(rpc: &Signature) -> Method {
     let name = rpc.name;
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    // Safe to repeat: a join is idempotent for its CSR, a second renewal only issues another certificate, and
-    // acknowledged versions only increase.
+    // These calls are safe to repeat, although some of them write. A join with the same CSR is idempotent. A second
+    // renewal only issues another certificate. A repeated acknowledgement has no effect, because acknowledged
+    // versions only increase.
     let harmless = begins(&[
         "Acknowledge",
         "CheckCertificate",
@@ -126,7 +127,7 @@ fn describe(rpc: &Signature) -> Method {
     Method { shape, repeat, timeout, is_hedged: name == "Resolve" }
 }
 
-/// Whether a gRPC frame holds a message whose text field is not empty.
+/// Whether the message in a gRPC frame has a non-empty string in field number `wanted`.
 fn has_text(frame: &[u8], wanted: u32) -> bool {
     let plain = frame.first() == Some(&0);
     let Some(mut message) = frame.get(FRAME_HEAD_BYTES..).filter(|_| plain) else {
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_retried_and_writes_only_with_a_request_id() {
+    fn reads_are_always_retried_but_writes_need_a_request_id() {
         let resolve = Method::of("/reeve.v1.ResolverService/Resolve");
         assert!(resolve.may_repeat(&frame(&v1::ResolveRequest::default())));
 

@@ -5,7 +5,7 @@
 //!                               ├─► node 2
 //!                               └─► node 3
 //! ```
-//! A resolve that is slower than usual is also sent to a second node, and the first successful response is used.
+//! A `Resolve` call that is slower than usual is also sent to a second node, and the first successful response is used.
 //! A request that may be repeated is buffered and sent again, byte for byte, until its deadline.
 //! tonic's balanced channel is not used, because it counts dead endpoints as ready.
 
@@ -48,7 +48,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The delay between two rounds over all nodes. It doubles after each round, up to the maximum.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long hedging is suspended after RESOURCE_EXHAUSTED without a retry delay.
+/// How long hedging is suspended when a node returns RESOURCE_EXHAUSTED and does not specify a retry delay.
 const PEACE: Duration = Duration::from_secs(1);
 
 /// A cloneable `tower::Service` that fails over between nodes, for use with any generated client.
@@ -62,7 +62,7 @@ struct Nodes {
     /// The node that answered last, which is tried first.
     preferred: AtomicUsize,
     hedge: Mutex<Hedge>,
-    /// The number of hedged calls. `hedges_won` counts those that the second node answered.
+    /// The number of hedged calls. `hedges_won` counts the hedged calls that the second node answered.
     hedged: AtomicU64,
     hedges_won: AtomicU64,
 }
@@ -73,7 +73,7 @@ struct Node {
     health: Mutex<Health>,
 }
 
-/// Which node answered; in the extensions of every response.
+/// Identifies the node that answered a call. Every response carries this value in its extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnsweredBy(usize);
 
@@ -92,7 +92,7 @@ struct NodeError(Status);
 /// A failed attempt to call one node.
 struct FailedAttempt {
     status: Status,
-    /// The node cannot have seen the request.
+    /// Whether the request was certainly not sent to the node.
     unsent: bool,
 }
 
@@ -108,7 +108,7 @@ impl Failover {
             Ok(Node { addr: addr.clone(), channel, health: Mutex::default() })
         };
         let list = addrs.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
-        // Clients that start together spread over the nodes.
+        // Start at a random node, so that clients that start together do not all call the same node.
         let preferred = AtomicUsize::new(rand::random_range(0..list.len()));
         Ok(Failover {
             nodes: Arc::new(Nodes {
@@ -140,7 +140,8 @@ impl Failover {
         self.nodes.failed(node.0);
     }
 
-    /// Prefers the next node from now on. `node` gets no backoff: it works, but its data may be stale.
+    /// Makes the node after `node` the preferred node. Use this when `node` works but its data may be stale. Unlike
+    /// [`Failover::blame`], this does not put `node` in backoff.
     pub(crate) fn pass_over(&self, node: AnsweredBy) {
         let next = (node.0 + 1) % self.nodes.list.len().max(1);
         self.nodes.preferred.store(next, Ordering::Relaxed);
@@ -221,7 +222,7 @@ impl Nodes {
         }
     }
 
-    /// Calls node `one`, and also node `two` if the first is slow. After an error, the caller retries as usual.
+    /// Calls node `one`. If that node is slow, also calls node `two`. After an error, the caller retries as usual.
     async fn first_of(
         &self,
         one: usize,
@@ -350,7 +351,7 @@ impl Service<Request<Body>> for Failover {
     }
 }
 
-/// Waits for the last byte, so that a node that dies in the middle of its answer is noticed here.
+/// Reads the complete response body, so that the attempt fails if the node dies in the middle of its response.
 async fn whole(response: Response<Body>) -> Result<Response<Body>, FailedAttempt> {
     let (mut head, body) = response.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX)

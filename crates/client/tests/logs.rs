@@ -1,4 +1,6 @@
-//! What is logged for requests. It runs in its own process, since other tests would affect span filters.
+//! Checks the log lines that the client writes for requests.
+//!
+//! This test runs in its own process, because tracing's span filters are global and other tests would affect them.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 

@@ -1,4 +1,4 @@
-//! Measures the memory needed to cache every tenant of a fleet, with a counting allocator.
+//! Uses a counting allocator to measure the memory needed to cache every tenant of a fleet.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 #![allow(unsafe_code, reason = "the counting allocator only forwards to the system allocator")]
@@ -34,9 +34,9 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
-/// From this many tenants on, the fixed cost of the fifty groups is negligible.
+/// The test's tenants share fifty groups. With at least this many tenants, the groups' fixed memory is negligible.
 const FEW: u64 = 10_000;
-/// More tenants than a fleet keeps pools or credential leases for, so that opening this many pools fills both.
+/// A fleet keeps a limited number of pools and of credential leases. Opening this many pools reaches both limits.
 const SOME: u64 = 2_000;
 /// The size limit of one core's local cache, regardless of the number of tenants.
 const COPIES_BYTES_MAX: usize = 550_000;
@@ -45,7 +45,7 @@ const COPIES_BYTES_MAX: usize = 550_000;
 #[test]
 fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
     let limits = Limits {
-        // Evict pools only by their number, without waiting for the connection budget.
+        // Make the connection budget unlimited, so that a pool is evicted only when there are too many pools.
         connections_max: u32::MAX,
         ..Limits::default()
     };

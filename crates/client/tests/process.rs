@@ -10,7 +10,7 @@ use reeve_client::{
 use reeve_local::{fake_agent, tenants, until};
 use sqlx::PgPool;
 
-/// A fleet with `pools_max: 1` tracks the credentials of eight tenants. This is two more.
+/// A fleet with `pools_max: 1` tracks the credentials of eight tenants. The test exceeds that limit by two.
 const TENANTS: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -19,7 +19,7 @@ async fn pool(fleet: &Fleet, slug: &str) -> Result<PgPool> {
     Ok(fleet.pool(&tenant, Access::Write).await?)
 }
 
-/// The processes that a rotation would wait for.
+/// The client processes that hold the tenant's credential. A credential rotation would wait for them.
 async fn holders(registry: &reeve_local::Fleet, slug: &str) -> Result<Vec<String>> {
     let request =
         ListCredentialsRequest { tenant: slug.to_owned(), include_clients: true, ..Default::default() };

@@ -1,4 +1,4 @@
-//! Records damage found on this node's disk: logged once, and kept for metrics.
+//! Records damage found on this node's disk. Each report is logged once, and is kept in memory for metrics.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;

@@ -1,6 +1,7 @@
-//! Decodes a log entry or a State, which another release may have written, completely or not at all.
+//! Decodes log entries and States, which another release may have written.
 //!
-//! Skipping unknown content would make this node diverge from the nodes that understand it.
+//! Decoding fails on any unknown content. If this node skipped that content, it would diverge from the nodes that
+//! understand it.
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::release::{self, NEXT};
 
-/// Decodes one entry. The error explains why this program cannot, and what the operator should do.
+/// Decodes one entry. On failure, the error gives the reason and tells the operator what to do.
 pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
     let read = reeve_codec::entry::decode(bytes);
     let why = match &read {
@@ -41,7 +42,7 @@ fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
     )
 }
 
-/// The fields of an entry that can be decoded whichever release wrote it.
+/// The part of an entry that every release can decode, no matter which release wrote the entry.
 #[derive(Deserialize)]
 struct PartialEntry {
     #[serde(default)]
@@ -79,7 +80,7 @@ impl<'de> Visitor<'de> for VariantNameVisitor {
     }
 }
 
-/// The fields of a State that can be decoded whichever release wrote it.
+/// The part of a State that every release can decode, no matter which release wrote the State.
 #[derive(Deserialize)]
 pub(crate) struct PartialState {
     pub(crate) cluster: PartialCluster,
@@ -90,7 +91,7 @@ pub(crate) struct PartialCluster {
     pub(crate) version: u32,
 }
 
-/// The error message for an intact State that another release wrote and this one cannot decode.
+/// The error message for a State that is intact, but that this release cannot decode because another release wrote it.
 pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(

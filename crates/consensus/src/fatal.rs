@@ -10,7 +10,7 @@ use reeve_storage::files;
 enum ExitKind {
     /// A restart would fail with the same error.
     ForGood,
-    /// The missing resource may be available after a restart.
+    /// Disk space or file descriptors ran out, and may be available again after a restart.
     ForNow,
 }
 
@@ -32,12 +32,12 @@ pub struct Fatal(Arc<ExitHook>);
 type ExitHook = dyn Fn(ExitKind, &str) + Send + Sync;
 
 impl Fatal {
-    /// Calls `end` with the reason. The process must not continue afterwards.
+    /// Creates a handler that calls `end` with the reason for a fatal error. The process must not continue afterwards.
     pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Fatal {
         Fatal(Arc::new(move |_, why| end(why)))
     }
 
-    /// Logs the reason and exits with status 70, or with 75 if a restart can help.
+    /// Creates a handler that logs the reason and exits with status 70, or with 75 if a restart can help.
     #[allow(
         clippy::disallowed_methods,
         reason = "an orderly shutdown could acknowledge entries that are not durable"

@@ -1,4 +1,4 @@
-//! Raft for one registry node: log, snapshots, membership and reads. No other crate names an openraft type.
+//! Raft for one registry node: log, snapshots, membership and reads. No other crate uses openraft's types directly.
 //!
 //! ```text
 //! propose ─► (leader) log ─► fdatasync on a majority ─► apply ─► State ─► published ─► sink, responses
@@ -86,7 +86,7 @@ use state_machine::divergence::DivergenceCheck;
 use state_machine::{SharedState, StateMachine};
 use types::Raft;
 
-/// Why a request got no result. A write may or may not have been applied.
+/// Why a request got no result. If the request was a write, it may or may not have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// No leader responded in time. Retry with the same request id.
@@ -176,14 +176,17 @@ struct OpenedStorage<L> {
 /// A data directory that has been locked and read, before a node runs on it.
 pub struct LoadedDataDir(OpenedStorage<log::LogStore>);
 
-/// A snapshot is taken at least this often, however short the log is, because the next start replays the log.
+/// A snapshot is taken at least this often, even if the log is short.
+/// This limits how much of the log the node must replay at its next start.
 const SNAPSHOT_PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// How often a failed snapshot is retried.
 const SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 
 impl Consensus {
-    /// Creates a node's data directory before its first start. A later start never creates it: a node that has lost its
-    /// directory has forgotten its votes, and must not vote again.
+    /// Creates a node's data directory before the node's first start.
+    ///
+    /// A later start never creates the directory. A node that has lost its directory has also lost the record of its
+    /// votes, and must not vote again.
     pub fn make_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         data_dir::make(data_dir, cluster, node_id)
     }
@@ -197,7 +200,7 @@ impl Consensus {
         DataDirLock::take(data_dir, cluster, node_id).map(drop)
     }
 
-    /// Locks a data directory without checking its owner, until the result is dropped.
+    /// Locks a data directory without checking its owner. Dropping the result releases the lock.
     pub fn lock_folder(data_dir: &std::path::Path) -> std::io::Result<DataDirLock> {
         DataDirLock::lock(data_dir)
     }
@@ -323,13 +326,14 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Awaits `work`, or returns `None` when this node stops.
+    /// Awaits `work`. Returns `None` if this node stops first.
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.0.stop.run_until_cancelled(work).await
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Each task holds a handle to the node, so without cancellation the directory would stay locked forever.
+        // Each task holds a handle to the node, and the node holds the lock on the data directory.
+        // So the tasks must be cancelled when the node stops, or the directory would stay locked forever.
         let (stop, fatal) = (self.0.stop.clone(), self.0.fatal.clone());
         runtime::spawn(self.0.tasks.track_future(async move {
             let done = AssertUnwindSafe(stop.run_until_cancelled(task)).catch_unwind().await;
@@ -391,6 +395,7 @@ impl Consensus {
             let now = metrics.borrow_watched().clone();
             if let Err(error) = &now.running_state {
                 // openraft also reports a failed state machine as `Stopped`.
+                // So `Stopped` is harmless only if this node is shutting down.
                 if !matches!(error, openraft::errors::Fatal::Stopped) || !self.0.stop.is_cancelled() {
                     self.0.fatal.raise(&format!("Raft has stopped: {error}"));
                 }
@@ -411,7 +416,8 @@ impl Consensus {
         }
     }
 
-    /// Takes a snapshot periodically, and retries failed ones. openraft triggers snapshots by entry count.
+    /// Takes a snapshot periodically, and retries failed snapshots.
+    /// openraft itself starts a snapshot only after a certain number of entries.
     async fn keep_log_short(self) {
         let mut beat = time::interval(SNAPSHOT_AGAIN);
         let mut due = time::now() + SNAPSHOT_PERIOD;
@@ -522,11 +528,13 @@ fn timer(disk: DiskMonitor, then: LatencyObserver) -> LatencyObserver {
     })
 }
 
-/// The same allocator as in the program: a simulation is mostly small allocations.
+/// Tests use the same allocator as the registry binary, because simulations spend much of their time on small
+/// allocations.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The golden files of everything that a node stores or sends are kept together.
+/// The directory of the golden files. It is in the registry crate, so that the samples of all stored and sent formats
+/// are in one place.
 #[cfg(test)]
 const GOLDEN_DIR: &str = "../registry/tests/golden";

@@ -1,4 +1,4 @@
-//! Joining accepts only a certificate that chains to the pinned root and matches the requesting key.
+//! A joining client accepts a certificate only if it chains to the pinned root and matches the client's key.
 
 use std::sync::{Arc, Mutex};
 
@@ -52,7 +52,7 @@ async fn signing(cluster: &Cluster, signer: Arc<Cluster>, says_cluster: &'static
 }
 
 #[tokio::test]
-async fn a_service_enrolls_and_can_call_at_once() {
+async fn enrolled_service_gets_usable_credentials() {
     let cluster = Arc::new(Cluster::new());
     let node = signing(&cluster, cluster.clone(), "hospital").await;
     let token = JoinToken::mint(pin_of(&cluster.root.cert_pem).unwrap()).unwrap();

@@ -1,6 +1,7 @@
 //! Integration tests of the client library.
 //!
-//! A test that needs its own process (allocator, log subscriber, connection budget) is a separate file in `tests/`.
+//! Some tests depend on process-wide state: the allocator, the log subscriber or the connection budget. Each such test
+//! is a separate file in `tests/`, so that it runs in its own process.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 

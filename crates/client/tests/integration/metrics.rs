@@ -8,7 +8,9 @@ use reeve_local::docs;
 
 const SOURCE: &str = include_str!("../../src/metrics.rs");
 
-/// Builds a row of the reference page for each metric. The fleet has a confirmed watch, so it exports them all.
+/// Builds a row of the reference page for each metric.
+///
+/// The staleness gauge is absent until the watch has confirmed the cache, so this first sends a tenant list.
 fn shown() -> BTreeSet<String> {
     let (fleet, feed) = stand::fleet();
     feed.list([stand::hospital(1, 5)], 9);

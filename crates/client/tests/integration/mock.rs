@@ -1,4 +1,4 @@
-//! `FleetMock` as a service's own tests would use it.
+//! Uses `FleetMock` the way that a service's own tests would.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ fn cho_ray() -> Selector {
     Selector::domain("cho-ray.example").unwrap()
 }
 
-/// A service as in production, except that it uses the mock's fleet.
+/// A service that is built like a production service, except that it uses the mock's fleet.
 fn app(mock: &FleetMock) -> Router {
     let read = async |db: TenantDb| -> Result<String, Refused> {
         db.read().await?;

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Called by the test in `clinic.rs`, to reuse its running fleet and service.
+/// The test in `clinic.rs` calls this function, so that both checks share one running fleet and service.
 pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     let found = Command::new(root.join("scripts/prometheus.sh")).arg("prometheus").output().await?;
@@ -65,7 +65,7 @@ pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Resu
     Ok(prometheus.kill().await?)
 }
 
-/// The `data` of a response of Prometheus's HTTP API.
+/// Calls Prometheus's HTTP API, and returns the `data` field of the response.
 async fn get(address: &str, path: &str) -> Result<Value> {
     let body = reeve_local::http::get(address, &format!("/api/v1/{path}")).await?;
     Ok(serde_json::from_str::<Value>(&body)?["data"].take())

@@ -1,4 +1,4 @@
-//! Warm-up resolves many tenants in few calls and caches each result like a single resolve.
+//! Warm-up resolves many tenants in a few batch calls. It caches each result just as `resolve` would.
 
 use std::{
     collections::HashSet,
@@ -203,7 +203,8 @@ async fn failed_batch_does_not_affect_the_others() {
 async fn lagging_node_does_not_remove_cached_tenants() {
     let cluster = Cluster::new();
     let calls = AtomicUsize::new(0);
-    // The first response has an unknown age, so it is not reused. The second is an older "not found".
+    // The first response has an unknown age, so the second warm-up must call the node again.
+    // The second response is "not found" at an older revision, as a lagging node would send.
     let node = node(&cluster, move |claims| match calls.fetch_add(1, Ordering::SeqCst) {
         0 => {
             let mut first = answer(claims.into_iter().map(item).collect(), REVISION);

@@ -45,7 +45,7 @@ async fn warmed_up_tenants_resolve_after_the_last_node_stops() -> Result<()> {
 
     let service = service(&fleet, "ehr").await?;
     let mut selectors = domains(&HOSPITALS)?;
-    // More unknown selectors than fit in one call.
+    // Add more unknown selectors than fit in one call.
     let strangers = (0..1_100).map(|n| Selector::domain(&format!("h{n}.example")));
     selectors.extend(strangers.collect::<Result<Vec<_>, _>>()?);
     selectors.push(Selector::slug("cho-ray")?);
@@ -60,7 +60,8 @@ async fn warmed_up_tenants_resolve_after_the_last_node_stops() -> Result<()> {
     );
 
     let single = service.resolve(&domains(&["bach-mai"])?[0]).await?;
-    // The registry sends the CA only until the client has it, but every resolution must contain it.
+    // The registry omits the CA certificate from its responses once the client has received that certificate.
+    // Every resolution that the client returns must still contain the certificate.
     let (asking, root) = (self::service(&fleet, "lab").await?, single.server_ca_pem());
     ensure!(root.starts_with("-----BEGIN CERTIFICATE-----"));
     for domain in domains(&["cho-ray", "bach-mai"])? {
@@ -72,7 +73,8 @@ async fn warmed_up_tenants_resolve_after_the_last_node_stops() -> Result<()> {
         ensure!(warming.resolve(&domain).await?.server_ca_pem() == root);
     }
     fleet.node(1)?.stop().await?;
-    // Tenants resolve whether or not they were requested after the warm-up.
+    // Both tenants resolve from the cache: `bach-mai`, which was resolved after the warm-up, and `cho-ray`, which was
+    // not.
     for name in ["cho-ray", "bach-mai"] {
         let found = service.resolve(&domains(&[name])?[0]).await?;
         ensure!(found.slug() == name && found.write() == single.write());

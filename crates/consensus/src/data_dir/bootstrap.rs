@@ -1,4 +1,4 @@
-//! Creates a data directory from a State, for the first and only member of a new Raft group.
+//! Creates the data directory for the first member of a new Raft group, from a given State.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,8 @@ use crate::log::LogStore;
 use crate::snapshot::SnapshotStore;
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 
-/// The term and index of the new group's only log entry, which represents the State. The node is leader in that term.
+/// The term and index of the log position at which the State is stored as a snapshot.
+/// The node starts as the leader of that term.
 const TERM: u64 = 1;
 const INDEX: u64 = 1;
 
@@ -39,7 +40,7 @@ pub async fn plant(
         SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership) };
     let snapshots = SnapshotStore::open(data_dir.join("snapshots"), cluster, sealer.clone())?;
     snapshots.write(&meta, state, || Ok(()))?;
-    // No fatal-error hook is needed: this log serves no requests, and each call returns its error.
+    // The fatal-error hook does nothing. No node is running on this log yet, and each call below returns its error.
     let mut log = LogStore::open(data_dir, sealer, Fatal::new(|_| {}))?;
     log.purge(at).await?;
     // Flushing the vote also flushes the purge.

@@ -1,4 +1,4 @@
-//! Locks the data directory for one process, and checks that it belongs to this cluster and node.
+//! Locks the data directory for one process, and checks that the directory belongs to this cluster and node.
 
 pub(crate) mod bootstrap;
 pub(crate) mod recovery;
@@ -12,7 +12,7 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-/// The advice in errors about a node whose data cannot be trusted.
+/// Advice that is appended to an error when a node's data cannot be trusted.
 pub(crate) const REJOIN: &str = "add it back as a new node with `reeve-registry --config FILE rejoin` \
      (docs/guides/nodes.md, \"Rejoin a damaged node\")";
 

@@ -21,11 +21,11 @@ use crate::release;
 use crate::snapshot::SnapshotStore;
 use crate::state_machine::divergence;
 
-/// The advice for when too few nodes are left for this one to rejoin.
+/// Advice for the case that the cluster has lost its quorum, so that this node cannot rejoin.
 pub(crate) const RECOVER: &str = "if no quorum is left, `reeve cluster recover` starts a new cluster from \
      the folder (docs/guides/disaster-recovery.md)";
 
-/// Entries read at once.
+/// The number of log entries to read at a time.
 const CHUNK: u64 = 1_000;
 
 /// A stopped node's data directory, which stays locked until this value is dropped.
@@ -38,8 +38,10 @@ pub struct SurvivingNode {
 }
 
 impl SurvivingNode {
-    /// Locks any stopped node's directory. A rolled-back directory is accepted, since it may be the best copy left. A
-    /// directory whose State diverged from the other nodes' is refused.
+    /// Locks a stopped node's directory, whichever node it belongs to.
+    ///
+    /// A rolled-back directory is accepted, since it may be the best copy left. A directory is refused if its State
+    /// diverged from the State on the other nodes.
     pub fn take(data_dir: &Path) -> io::Result<SurvivingNode> {
         let rolled_back_from = divergence::rolled_back_from(data_dir)?;
         let (cluster, node_id) = data_dir::owner(data_dir)?;
@@ -52,12 +54,13 @@ impl SurvivingNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MissingEntries {
     pub from: u64,
-    /// `None` if the durable watermark is damaged, so that it is unknown whether any entries are missing.
+    /// `None` if the durable watermark, the record of how far the log was flushed, is damaged.
+    /// In that case it is unknown whether any entries are missing.
     pub to: Option<u64>,
 }
 
-/// Returns the State after all entries in the log, and the entries that are missing from the log's end. Calls
-/// `on_applied` for each change after the snapshot, in order.
+/// Applies the log's entries to the snapshot, and calls `on_applied` for each change, in order.
+/// Returns the resulting State, and the range of entries that are missing from the end of the log.
 pub fn read(
     data_dir: &Path,
     cluster: &str,
@@ -73,13 +76,14 @@ pub fn read(
     let last = log.last()?.max(covered);
     let lacking = log.lacking(last.as_ref());
     let mut from = covered.map_or(0, |id| id.index + 1);
-    // A rolled-back log may end with entries that a later leader overwrote. Then only committed entries are applied.
+    // A rolled-back log may end with entries that a later leader overwrote. That is possible if the log once reached
+    // a later term than it ends with now. In that case, apply only the committed entries.
     let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
-        // The log's last entry is no newer than the snapshot's. Any entries after the snapshot's index are then from an
-        // earlier term, and a later leader has replaced them, so none is applied.
+        // The snapshot's last log id is at least as new as the log's. So if the log has entries at higher indexes,
+        // they are from an earlier term, and a later leader has replaced them. Do not apply them.
         false if last == covered => from,
         false => log.end()?,
     };

@@ -1,4 +1,4 @@
-//! Detects a rolled-back data directory: peers remember how far each node's log was durable.
+//! Detects a rolled-back data directory. To do so, every node remembers the highest durable log index of each peer.
 //!
 //! A directory restored from an old copy looks consistent, because its own record of the last flushed entry is equally
 //! old. So only the peers can detect the rollback.
@@ -7,9 +7,11 @@
 //! a node's durable index ─(status response)─► leader ─(status)─► all nodes, which save it
 //! requests and vote responses carry the index saved for the receiver ─► if its log ends earlier, the receiver stops
 //! ```
-//! A reported index is both flushed and applied, so it is never truncated, and node ids are never reused. A node that
-//! kept its data is therefore never stopped by this check. One wrong index would stop a node permanently, so a follower
-//! accepts the other nodes' indexes only from the leader, and only up to the commit index.
+//! This check never stops a node that kept its data. A node reports only entries that it has both flushed and applied,
+//! and Raft never truncates those. Node ids are never reused, so a new node cannot inherit an old node's index.
+//!
+//! One wrong index would stop a node permanently. A follower therefore accepts the other nodes' indexes only from the
+//! leader, and only up to the commit index.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,7 +43,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// The highest durable log index of each node.
 type DurableIndexes = BTreeMap<u64, u64>;
 
-/// The durable log indexes of this node and its peers. Clones share them.
+/// The durable log indexes of this node and its peers. All clones share the same indexes.
 #[derive(Clone, Default)]
 pub(crate) struct RollbackGuard(Arc<Inner>);
 
@@ -104,8 +106,10 @@ impl RollbackGuard {
         entries.collect()
     }
 
-    /// Checks the index that a peer remembers for this node, and stops the node if its log ends earlier. Such a node
-    /// has forgotten what it acknowledged and how it voted, so it must neither vote nor acknowledge again.
+    /// Stops this node if its log ends before `upto`, the index that a peer remembers for this node.
+    ///
+    /// Such a node has lost entries that it acknowledged, and may have lost its votes. It must never vote or
+    /// acknowledge entries again.
     pub(crate) fn remind(&self, upto: u64) -> Result<(), Status> {
         let own = self.0.own.load(Ordering::SeqCst);
         let Some(home) = self.0.home.get().filter(|_| upto > own) else {
@@ -128,7 +132,7 @@ impl RollbackGuard {
         let Some(home) = self.0.home.get() else {
             return Ok(());
         };
-        // Lock `written` before reading `held`, so that the last of two concurrent callers writes the newest indexes.
+        // Lock `written` before reading `held`. Otherwise a concurrent caller that read older indexes could write last.
         let mut written = self.0.written.lock();
         let held = self.0.held.lock().clone();
         if *written == held {
@@ -168,7 +172,8 @@ pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
 impl Consensus {
     /// The highest index that is both applied and flushed on this node. Peers remember it, to detect a rollback.
     pub(crate) fn held(&self) -> u64 {
-        // Read the applied index first: applied entries are never truncated, but flushed ones may be.
+        // Report no more than the applied index, and read it first. Raft never truncates applied entries, but it may
+        // truncate entries that are only flushed.
         let applied = self.published().applied_index;
         let upto = applied.min((self.0.flushed)());
         self.others().0.own.fetch_max(upto, Ordering::SeqCst);
@@ -183,8 +188,8 @@ impl Consensus {
 
     /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
     pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
-        // An index above the commit index is invalid, and is ignored. Capping it at the commit index could record more
-        // than a lagging node really has, and that node would then stop as if it had been rolled back.
+        // An index above the commit index is invalid. Ignore it instead of capping it, because a lagging node may not
+        // have reached the commit index. With the capped index, that node would stop as if it had been rolled back.
         for one in reported.iter().filter(|one| one.index <= committed) {
             self.others().record_held(one.node, one.index, committed);
         }

@@ -13,7 +13,7 @@ use crate::log::tail_check;
 use crate::state_machine::StateMachine;
 use crate::threads::in_background;
 
-/// A pause sleeps in steps of at most this length, so that it delays a shutdown by no more than that.
+/// The longest single sleep in `pause`, which checks for a shutdown between sleeps.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl Consensus {
@@ -22,8 +22,10 @@ impl Consensus {
         self.snapshots().damages()
     }
 
-    /// Rereads the log, at most `bytes_per_second`. Damage does not stop the node, whose State is in memory. It is
-    /// reported now because the node would refuse this log at its next start.
+    /// Rereads the log, at a rate of at most `bytes_per_second`.
+    ///
+    /// Damage does not stop the running node, because its State is in memory. The damage is still reported, because
+    /// the node would refuse to load this log at its next start.
     pub async fn check_log(&self, bytes_per_second: u64) -> io::Result<()> {
         let (folder, damages) = (self.0.settings.data_dir.join("wal"), self.damages().clone());
         let (stop, sealer) = (self.0.stop.clone(), self.snapshots().sealer().clone());
@@ -64,7 +66,7 @@ impl Consensus {
     }
 }
 
-/// Sleeps long enough for `bytes` to stay within the rate limit. Fails if the node is stopping.
+/// Enforces the rate limit by sleeping for `bytes / bytes_per_second` seconds. Fails if the node is stopping.
 fn pause(stop: &CancellationToken, bytes: u64, bytes_per_second: u64) -> io::Result<()> {
     let long = Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64);
     let end = Instant::now() + long;

@@ -1,4 +1,4 @@
-//! The ballast file: reserved space that a node releases so that it can start on a full disk.
+//! The ballast file reserves disk space. If the disk is full at startup, the node deletes the file to free that space.
 
 use std::fs::{self, File};
 use std::io;

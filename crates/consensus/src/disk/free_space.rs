@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_disk_reserves_an_eighth() {
+    fn reserve_is_capped_at_an_eighth_of_the_disk() {
         let mut space = FullDiskDetector::new(1_000);
         space.record(30, 160);
         assert!(!space.is_full());

@@ -1,4 +1,4 @@
-//! Monitors the nodes' disks. A node with a full disk accepts no appends, and one with a full or slow disk gives up
+//! Monitors the nodes' disks. A node with a full disk refuses appends. A leader with a full or slow disk transfers
 //! leadership if it can.
 //!
 //! ```text
@@ -40,14 +40,15 @@ const EVERY: Duration = Duration::from_millis(250);
 /// The minimum time between transfers, so that two intermittently slow disks do not pass leadership back and forth.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
-/// When a disk counts as full or slow.
+/// The thresholds at which a disk counts as full or slow, and the size of the ballast file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSettings {
-    /// Free space reserved for votes, snapshots and repairs. With less, the disk counts as full.
+    /// Free space reserved for votes, snapshots and repairs. The disk counts as full when less than this is free.
     pub reserve_bytes: u64,
-    /// The size of a file that is deleted when the node could not start otherwise. 0 disables it.
+    /// The size of the ballast file, which the node deletes so that it can start on a full disk. 0 means no ballast.
     pub ballast_bytes: u64,
-    /// A log flush that takes this long is slow. After three in a row, a leader tries to transfer leadership.
+    /// A log flush that takes this long is slow.
+    /// After three slow flushes in a row, a leader tries to transfer leadership.
     pub slow_flush: Duration,
 }
 
@@ -64,7 +65,8 @@ pub(crate) struct DiskMonitor {
     settings: DiskSettings,
     data_dir: Arc<PathBuf>,
     inner: Arc<Mutex<Inner>>,
-    /// Handles to old log files. They have their own lock, because it may be held while waiting for the disk.
+    /// Handles to old log files. They have a separate lock, because a thread may wait for the disk while it holds this
+    /// lock.
     old_log: Arc<Mutex<OldSegments>>,
 }
 
@@ -123,7 +125,8 @@ impl DiskMonitor {
         Some(Refusal::DiskFull(nodes.collect::<Vec<_>>().join(", ")))
     }
 
-    /// Measures free space and preallocates. Returns the log's purged files, which the caller must free.
+    /// Measures free space, and preallocates space for the log and the ballast.
+    /// Returns the log's purged files, which the caller must free.
     fn check(&self) -> io::Result<Vec<File>> {
         let disk = rustix::fs::statvfs(self.data_dir.as_path())?;
         let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
@@ -210,13 +213,14 @@ impl Consensus {
         self.snapshots().is_owed()
     }
 
-    /// Monitors the disk, and transfers leadership when it is full or slow.
+    /// Monitors the disk, and transfers leadership when the disk is full or slow.
     pub(crate) async fn keep_disk(self) {
-        // Two loops, because the space check blocks on a stalled disk, and that must not delay a leadership transfer.
+        // These are separate loops because the space check blocks on a stalled disk.
+        // A blocked check must not delay a leadership transfer.
         join(self.monitor_free_space(), self.keep_fit()).await;
     }
 
-    /// Checks free space, and preallocates while there is enough.
+    /// Periodically measures free space, preallocates space for the log and the ballast, and frees purged log files.
     async fn monitor_free_space(&self) {
         let mut beat = time::interval(EVERY);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -233,7 +237,7 @@ impl Consensus {
         }
     }
 
-    /// Transfers leadership when this node's disk is unhealthy and another voter's is healthy.
+    /// Transfers leadership when this node's disk is unhealthy and another voter has a healthy disk.
     async fn keep_fit(&self) {
         let mut beat = time::interval(EVERY);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);

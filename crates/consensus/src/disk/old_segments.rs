@@ -1,7 +1,8 @@
-//! Frees purged log segments incrementally, like old snapshots.
+//! Frees the disk space of purged log files gradually. Old snapshots are freed in the same way.
 //!
 //! The log's writer unlinks an old file. If no handle is open, the file system frees the whole file at once, which
-//! delays the next flush by about 18 ms. So this module keeps each file open, and shrinks it gradually afterwards.
+//! delays the next flush by about 18 ms. So this module keeps each file open, and shrinks the file in small steps
+//! after the writer has unlinked it.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

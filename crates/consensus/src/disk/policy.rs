@@ -1,4 +1,4 @@
-//! Decides from the nodes' disk health whether the leader continues, transfers or refuses writes.
+//! Uses the nodes' disk health to decide what the leader does: continue, transfer leadership, or refuse writes.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,10 @@ pub(super) enum Decision {
     Refuse(Vec<u64>),
 }
 
-/// A leader with a full or slow disk transfers leadership to the healthy voter whose log is most up to date. If no
-/// voter is healthy, a slow leader continues, and a full one stays leader but refuses writes.
+/// A leader with a full or slow disk transfers leadership to the healthy voter whose log is most up to date.
+///
+/// If no voter is healthy, the leader keeps its role. It then refuses writes if its disk is full, and continues if its
+/// disk is only slow.
 pub(super) fn decide(
     me: (u64, DiskHealth),
     others: &BTreeMap<u64, DiskHealth>,
@@ -23,7 +25,7 @@ pub(super) fn decide(
     matched: &BTreeMap<u64, u64>,
 ) -> Decision {
     let (me, own) = me;
-    // A node that has not reported yet does not count as full.
+    // If a node has not reported its disk health yet, assume that its disk is not full.
     let of = |id: u64| match id == me {
         true => own,
         false => others.get(&id).copied().unwrap_or_default(),

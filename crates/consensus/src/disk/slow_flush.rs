@@ -9,7 +9,7 @@ const IN_A_ROW: u32 = 3;
 pub(super) struct SlowFlushDetector {
     slow_flush: Duration,
     slow: bool,
-    /// The number of consecutive flushes that contradict `slow`.
+    /// Counts consecutive fast flushes while `slow` is true, and consecutive slow flushes while it is false.
     against: u32,
 }
 
@@ -34,7 +34,8 @@ impl SlowFlushDetector {
         }
     }
 
-    /// Records the age of an unfinished flush. A flush that lasts `IN_A_ROW` times `slow_flush` marks the disk as slow.
+    /// Records how long the current flush has been running.
+    /// Once that time reaches `slow_flush * IN_A_ROW`, the disk is marked as slow.
     pub(super) fn flushing(&mut self, since: Duration) {
         if !self.slow && since >= self.slow_flush * IN_A_ROW {
             self.toggle();

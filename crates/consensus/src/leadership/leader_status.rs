@@ -1,4 +1,4 @@
-//! The status that the leader sends to all peers ten times a second, and their responses.
+//! Sends the leader's status to all peers ten times a second, and records the peers' responses.
 //!
 //! The status carries the leader's commit index and the time since a quorum last answered. Each response carries the
 //! peer's disk health, clock and archive status.
@@ -41,9 +41,10 @@ impl Consensus {
         }
     }
 
-    /// Handles the result of saving a bookkeeping file, and returns whether the save succeeded. A hardware I/O error
-    /// stops the node, because the disk may have lost other data too. Any other failure is only logged, once, because
-    /// an outdated file merely weakens the detection of rollbacks.
+    /// Handles the result of saving the watermark or the peers' log positions. Returns whether the save succeeded.
+    ///
+    /// A hardware I/O error stops the node, because the disk may have lost other data too. Any other failure is only
+    /// logged, because an outdated file merely weakens the detection of rollbacks. Repeated failures are logged once.
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {
@@ -56,7 +57,8 @@ impl Consensus {
     }
 
     pub(crate) fn tell_once(&self) {
-        // Read the clocks first. If this process is paused before it sends, the status then looks older, never newer.
+        // Each node computes the age of the status from these clock readings, so take them before reading the commit
+        // index. If this process is paused in between, the status then looks older than it is, which is safe.
         let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let Some(status) = Leadership::of(&metrics).commit_status() else {
@@ -102,7 +104,7 @@ impl Consensus {
                     _ => TimedEvent::PeerSilence(id),
                 };
                 timer(work, time::now() - question.at);
-                // A missing response needs no handling here: it already shows as staleness.
+                // A failed call needs no handling here. A peer that receives no status sees its own staleness grow.
                 if let Ok(Ok(response)) = answered {
                     let response = response.into_inner();
                     freshness.keep_clock(id, response.clock_ms);

@@ -1,8 +1,8 @@
 //! Log time: the timestamp that the leader writes into each entry. Every expiry in the State is measured against it.
 //!
-//! A machine's clock may be off by years, and log time never goes back. One entry stamped that far ahead would
-//! expire every token and every remembered request. So the leader uses the median of the voters' clocks, which the
-//! voters send in their status responses. Without recent clocks from a majority, log time does not advance.
+//! A machine's clock may be off by years. One entry stamped years ahead would expire every token and every stored
+//! request id, and log time never goes back. So the leader uses the median of the voters' clocks, which the voters send
+//! in their status responses. Log time advances only while the leader has recent readings from a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::mutant::Mutant;
 
-/// Older clock samples are ignored.
+/// Clock samples older than this are ignored.
 const LATELY: Duration = Duration::from_secs(10);
 
 /// Computes log time from the clocks that the voters reported.
@@ -26,7 +26,7 @@ struct ClockSamples {
     /// The last timestamp that this node issued.
     last: u64,
     voters: BTreeSet<u64>,
-    /// Each node's reported wall clock, and when it was received. An older release reports 0.
+    /// The wall-clock time that each node reported, and when the report arrived. A node on an older release reports 0.
     clocks: BTreeMap<u64, (u64, Instant)>,
 }
 
@@ -65,7 +65,8 @@ impl LogTime {
         Stamp(clocks.last)
     }
 
-    /// Each voter's offset from the median clock, in milliseconds. Empty without recent clocks from a majority.
+    /// Each voter's offset from the median clock, in milliseconds.
+    /// The map is empty unless there are recent readings from a majority.
     pub(crate) fn offsets(&self, asking: StampRequest) -> BTreeMap<u64, i64> {
         let samples = self.0.lock();
         let Some(middle) = samples.middle(asking) else {
@@ -82,7 +83,7 @@ impl LogTime {
 }
 
 impl ClockSamples {
-    /// The estimated current clocks of the other voters that have reported recently.
+    /// Estimates the current time on each other voter's clock. Skips voters that have not reported recently.
     fn others(&self, asking: StampRequest) -> impl Iterator<Item = (u64, u64)> {
         let others = self.voters.iter().filter(move |node| **node != asking.node);
         others.filter_map(move |node| {
@@ -96,7 +97,8 @@ impl ClockSamples {
         })
     }
 
-    /// The median clock. Of two middle values the earlier one is used, because log time can catch up but not go back.
+    /// The median of the clocks. With an even number of clocks, this is the earlier of the two middle values.
+    /// Too early is safer than too late, because log time can catch up but cannot go back.
     fn middle(&self, asking: StampRequest) -> Option<u64> {
         let others = self.others(asking).map(|(_, now)| now);
         let mut clocks: Vec<u64> = others.chain([asking.wall_ms]).collect();

@@ -27,7 +27,7 @@ pub struct Leadership {
     pub(crate) is_sole_voter: bool,
 }
 
-/// A leader's guarantee: every write acknowledged more than `quorum_age` ago is at or before `committed_index`.
+/// A leader's guarantee that `committed_index` covers every write that was acknowledged more than `quorum_age` ago.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommitStatus {
     pub(crate) committed_index: u64,
@@ -51,8 +51,10 @@ impl Leadership {
         }
     }
 
-    /// Stores the current values, and returns whether watchers should be woken. Commit progress alone wakes no watcher:
-    /// it changes several times per entry, and waking other threads would cost more than the entry itself.
+    /// Stores the current values, and returns whether watchers should be woken.
+    ///
+    /// A new commit index or quorum time alone does not wake them. Those values change several times per entry, and
+    /// waking other threads that often would cost more than processing the entry.
     pub(crate) fn renew(&mut self, now: Leadership) -> bool {
         let news =
             |lead: &Leadership| (lead.leader, lead.term, lead.is_sole_voter, lead.commit_status().is_some());
@@ -70,8 +72,10 @@ impl Leadership {
     }
 }
 
-/// The current leader. A former leader that was removed and then restarts still has its old vote, so openraft reports
-/// it as the leader although it does not lead. This function returns `None` for it.
+/// The current leader.
+///
+/// If a leader is removed from the cluster and then restarts, it still has its old vote for itself. On that node,
+/// openraft reports the node itself as the leader, although it is not. This function returns `None` in that case.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     let leads = metrics.state == openraft::ServerState::Leader;
     metrics.current_leader.filter(|leader| *leader != metrics.id || leads)

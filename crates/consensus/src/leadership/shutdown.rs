@@ -8,7 +8,7 @@ use crate::Consensus;
 use crate::membership::voter_sets;
 use crate::runtime::time;
 
-/// A membership change takes at most two commits.
+/// How long shutdown waits for a membership change to finish. A change needs at most two commits.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 impl Consensus {

@@ -21,14 +21,16 @@ fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> Disk
 }
 
 impl Consensus {
-    /// The voter to transfer leadership to. A fast disk matters most, and then the most up-to-date log.
+    /// The voter to transfer leadership to. Voters whose disks are not slow are preferred.
+    /// Among those, the voter with the most up-to-date log is chosen.
     pub fn transfer_target(&self) -> Option<u64> {
         choose(&self.transfer_candidates(), |id| self.disk().health_of(id))
     }
 
-    /// Whether a peer last reported that its disk is not full. Leadership is never transferred to a peer with a full
-    /// disk: that peer cannot accept the newest entries, so it would lose the election, and the leader would serve no
-    /// reads meanwhile.
+    /// Whether a peer's disk has free space, according to the peer's last report.
+    ///
+    /// Leadership is never transferred to a peer with a full disk. That peer cannot accept the newest entries, so it
+    /// would lose the election. The old leader would serve no reads during the failed transfer.
     pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }

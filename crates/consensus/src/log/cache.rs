@@ -1,4 +1,4 @@
-//! Caches the newest log entries, so that replication and apply seldom have to decrypt them again.
+//! Caches the newest log entries, so that they seldom have to be decrypted when they are replicated or applied.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// About three times the size of the entries that a follower misses during a brief disconnection.
+/// The cache's size limit. A follower misses about a third of this amount during a brief disconnection.
 const BYTES_MAX: usize = 12 << 20;
 const ENTRIES_MAX: usize = 15_000;
 
@@ -18,7 +18,7 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Adds appended entries, and evicts the oldest ones above the limits.
+    /// Adds newly appended entries. If the cache then exceeds a limit, evicts the oldest entries.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             let follows = self.entries.back().map(|last| last.log_id.index + 1);
@@ -51,7 +51,8 @@ impl EntryCache {
         purged
     }
 
-    /// The entries in `from..to`, or `None` if `from` is not cached. Stops at `bytes_max`, but returns at least one.
+    /// The entries in `from..to`, or `None` if `from` is not cached.
+    /// The result is limited to `bytes_max`, but includes the first entry even if that entry is larger.
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
         let skipped = usize::try_from(from.checked_sub(first)?).ok()?;
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_hits_only_when_its_first_entry_is_cached() {
+    fn cache_serves_a_read_only_if_its_first_entry_is_cached() {
         let recent = run(5, 9);
         assert_eq!(read(&recent, 5, 100), Some(vec![5, 6, 7, 8]));
         assert_eq!(read(&recent, 6, 8), Some(vec![6, 7]));

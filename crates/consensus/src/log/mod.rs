@@ -3,8 +3,10 @@
 //! ```text
 //! append ─► encode, encrypt, buffer ─► idle? flush : wait ─► fdatasync ─► notify waiters in order ─► next flush
 //! ```
-//! One flush is in flight at a time, and entries that arrive meanwhile go into the next. A failed flush fails all
-//! waiters and ends the process, because a retried fsync can report success for data that was lost.
+//! One flush is in flight at a time. Entries that arrive meanwhile go into the next flush.
+//!
+//! If a flush fails, all waiters get the error and the process ends. The flush is not retried, because a second fsync
+//! can report success for data that was lost.
 
 pub(crate) mod cache;
 pub(crate) mod tail_check;
@@ -34,10 +36,11 @@ use crate::mutant::Mutant;
 /// The size limit of a log file. Until the first flush, `raft-log` keeps the whole newest file in memory.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 const READ_BUFFER_BYTES: usize = 4 << 20;
-/// The limits of `raft-log`'s cache of encrypted entries. Reads try the plaintext `EntryCache` first.
+/// The limits of `raft-log`'s own cache, which holds encrypted entries.
+/// A read reaches that cache only if the plaintext `EntryCache` does not have the entries.
 const CACHE_BYTES_MAX: usize = 8 << 20;
 const CACHE_ITEMS_MAX: usize = 4_096;
-/// The size limit of the entries in one message to a peer, unless a single entry is larger.
+/// The limit on the total size of the entries in one message to a peer. A larger entry is sent on its own.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 const WRITER_ENDED: &str = "the log writer has stopped";
@@ -49,8 +52,10 @@ pub(crate) struct LogStore {
     _closing: Arc<CloseOnDrop>,
 }
 
-/// Closes the log when the last `LogStore` is dropped. The writer thread's callbacks also hold `Shared`, and must not
-/// be the ones to close the log: the writer cannot wait for itself to exit.
+/// Closes the log when the last `LogStore` is dropped.
+///
+/// Closing waits for the writer thread to exit, so it must not run on that thread. Dropping `Shared` therefore cannot
+/// be what closes the log: the writer's callbacks also hold `Shared`, and may be the last to drop it.
 struct CloseOnDrop(Arc<Shared>);
 
 impl Drop for CloseOnDrop {
@@ -100,7 +105,8 @@ impl LogStore {
         Ok(log)
     }
 
-    /// Opens a log for recovery, without checking its watermark. No node may run on it: it may lack acknowledged data.
+    /// Opens a log for recovery, without checking its watermark.
+    /// The log may lack acknowledged entries, so a node must never run on it.
     pub(crate) fn open_remains(folder: &Path, sealer: EnvelopeKey) -> io::Result<LogStore> {
         let fatal = Fatal::new(|_| {});
         LogStore::open_as_it_is(folder, sealer, fatal, CHUNK_BYTES_MAX, DurableWatermark::open_remains)
@@ -118,8 +124,9 @@ impl LogStore {
         std::fs::create_dir_all(folder.join("wal"))?;
         config.wal.chunk_max_size = Some(chunk_bytes);
         config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
-        // This module batches flushes itself, so the writer must not wait for more. Its queue is effectively unbounded,
-        // so that a callback that queues the next flush never blocks the writer.
+        // This module batches flushes itself, so the writer must not wait to collect a batch.
+        // The writer's queue is effectively unbounded. A callback on the writer's thread queues the next flush, and
+        // would block that thread if the queue were full.
         config.wal.flush_batch_wait = Some(Duration::ZERO);
         config.wal.flush_queue_max_bytes = Some(1 << 40);
         config.log_cache_capacity = Some(CACHE_BYTES_MAX);
@@ -149,7 +156,7 @@ impl LogStore {
         since.map(|since| since.elapsed())
     }
 
-    /// The index of the last entry that is known to be flushed, or 0 if none is.
+    /// The index of the last entry that is known to be flushed, or 0 if there is no such entry.
     pub(crate) fn flushed(&self) -> u64 {
         self.shared.mark.flushed()
     }
@@ -195,7 +202,7 @@ impl LogStore {
         Ok(state.last().max(state.purged()).map(|id| from_wal(*id)))
     }
 
-    /// The id of the entry at the durable watermark, if a log that ends at `last` does not reach it.
+    /// If a log that ends at `last` does not reach the durable watermark, returns the id of the entry at the watermark.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         self.shared.mark.lacking(last)
     }
@@ -244,7 +251,8 @@ impl Shared {
                 inner.failed = true;
                 std::mem::take(&mut inner.pending)
             };
-            // Raise before notifying the waiters. They would also end the process, with a less precise reason.
+            // Report the fatal error before notifying the waiters.
+            // Otherwise a waiter could end the process first, with a less precise reason.
             self.fatal.raise_for("the log cannot be flushed", &error);
             for waiter in waiters.into_iter().chain(behind) {
                 waiter.io_completed(Err(io::Error::new(error.kind(), error.to_string())));
@@ -288,7 +296,7 @@ impl Shared {
     /// Ends the process because the writer thread exited and dropped a flush.
     pub(crate) fn lost_writer(self: Arc<Shared>) {
         let fatal = self.fatal.clone();
-        // Use a new thread, because the one that dropped the flush may hold the lock.
+        // Use a new thread, because the current thread dropped the flush and may still hold the lock on `inner`.
         let say_why = move || {
             // If the log was closed, the writer's exit is expected.
             let why = self.inner.lock().log.as_ref().map(end_of_writer);
@@ -301,9 +309,11 @@ impl Shared {
         }
     }
 
-    /// Ends the process if a write failed. Any record may start a new file, for which disk space or file descriptors
-    /// can run out. The error is handled here so that the exit code allows a restart; openraft would report it as
-    /// permanent.
+    /// Ends the process if a write failed.
+    ///
+    /// Writing any record may create a new file, which fails if disk space or file descriptors have run out. A restart
+    /// can fix that, so the exit code must allow a restart. If the error reached openraft, the process would exit with
+    /// the code for a permanent failure.
     fn grown<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| self.fatal.raise_for("the log cannot grow", error))
     }
@@ -315,7 +325,8 @@ impl Shared {
         }
     }
 
-    /// The entries in `from..to`. Stops at `bytes_max`, but returns at least one entry.
+    /// The entries in `from..to`.
+    /// The result is limited to `bytes_max`, but includes the first entry even if that entry is larger.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if from >= to {
             return Ok(Vec::new());
@@ -354,15 +365,16 @@ impl Shared {
     }
 }
 
-/// The error with which the writer thread exited. If the writer is still running, this blocks until it is idle.
+/// The error with which the writer thread exited. If the writer is still running, blocks until the writer is idle.
 fn end_of_writer(log: &RaftLog<Wal>) -> io::Error {
     let why = log.wait_worker_idle().err();
     why.unwrap_or_else(|| io::Error::other("no reason was given"))
 }
 
-/// Returns the entries only if they begin at `from`. A failed replication stream may still read after the log was
-/// purged, and openraft would mistake the entries after the gap for the requested ones. After an empty result, openraft
-/// asks again.
+/// Returns the entries if they begin at `from`, and an empty list otherwise.
+///
+/// A failed replication stream may still ask for entries that have been purged. The read then returns later entries,
+/// which openraft would mistake for the requested entries. An empty result is safe, because openraft asks again.
 pub(crate) fn without_gap(from: u64, entries: Vec<Entry>) -> Vec<Entry> {
     match entries.first() {
         Some(first) if first.log_id.index != from => Vec::new(),

@@ -1,8 +1,10 @@
-//! Checks the end of the log for corruption before `raft-log` opens it and truncates what is unreadable.
+//! Checks the end of the log for corruption. The check runs before `raft-log` opens the log, because `raft-log` would
+//! truncate any unreadable data.
 //!
-//! After the last flush, a crash can leave a file that is too short, a partial record, or unwritten sectors that read
-//! as zeros between written ones. None of that data was acknowledged, so it is truncated. Any other unreadable data was
-//! corrupted after it was written. The disk has then lost acknowledged entries, and the node must not start.
+//! A crash can leave the data after the last flush incomplete. The file may be too short, a record may be partial, or
+//! unwritten sectors may read as zeros between written sectors. That data was never acknowledged, so this module
+//! truncates it. Any other unreadable data was corrupted after it was written. The disk has then lost acknowledged
+//! entries, and the node must not start.
 //!
 //! The caller afterwards compares the log with the durable watermark (the last entry recorded as flushed), to confirm
 //! that the truncation removed nothing durable.
@@ -26,14 +28,16 @@ use crate::threads::give_way;
 const SECTOR_BYTES: usize = 512;
 /// The bytes that are read or decrypted between two pauses.
 const BYTES_AT_ONCE: usize = 128 << 10;
-/// The number of reads, and the delay between them, before the newest file of an open log counts as damaged.
+/// The newest file of an open log may be in the middle of a write.
+/// It counts as damaged only after this many reads have failed, with a delay of `WRITTEN_NOW` between them.
 const WRITTEN_NOW_TRIES: usize = 5;
 const WRITTEN_NOW: Duration = Duration::from_millis(200);
 
-/// Truncates the incomplete writes of a crash, and fails on any other damage.
+/// Truncates incomplete writes that a crash left behind, and fails on any other damage.
 pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     let mut files = chunks(folder)?;
-    // `raft-log` drops a file without a complete first record, so the file before it is then the last one.
+    // `raft-log` discards a file that has no complete first record.
+    // The previous file then becomes the end of the log, so check that file in the same way.
     while let Some(path) = files.pop() {
         let bytes = read(&path)?;
         let end = readable(&bytes);
@@ -70,8 +74,10 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Rereads every file of an open log and decrypts every entry. `rest` receives the number of bytes read, and can abort
-/// the check with an error. `damaged` receives a description of each damaged file.
+/// Rereads every file of an open log and decrypts every entry.
+///
+/// The `rest` callback receives the number of bytes checked since its last call, and can abort the check with an
+/// error. The `damaged` callback receives a description of each damaged file.
 pub(crate) fn check(
     folder: &Path,
     sealer: &EnvelopeKey,
@@ -87,7 +93,7 @@ pub(crate) fn check(
         for number in 0..tries {
             let checked = match read_in_pieces(path) {
                 Ok(bytes) => unreadable(path, &bytes, sealer, &mut rest)?,
-                // It was purged meanwhile.
+                // The file was purged after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error),
             };
@@ -100,14 +106,16 @@ pub(crate) fn check(
             }
             std::thread::sleep(WRITTEN_NOW);
         }
-        // A file that was purged during the read may have been shrunk as well (`disk/old_segments.rs`).
+        // Ignore a file that was purged during the read.
+        // `disk/old_segments.rs` shrinks purged files, which makes them look damaged.
         let odd = last.filter(|odd| first == Some(odd.at) && path.exists());
         odd.map(|odd| odd.why).into_iter().for_each(&mut damaged);
     }
     Ok(())
 }
 
-/// Reads a file and yields between pieces. Reading it all at once would hold the CPU for longer than a write takes.
+/// Reads a file in pieces, and yields the CPU between them.
+/// A single large read would occupy the CPU for longer than a log write takes, and could delay writes.
 fn read_in_pieces(path: &Path) -> io::Result<Vec<u8>> {
     let file = fs::File::open(path)?;
     let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len()).unwrap_or_default());
@@ -165,7 +173,8 @@ fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     })
 }
 
-/// Explains why the bytes after the last complete record cannot come from a crash. `None` if they can.
+/// Returns `None` if a crash could have left the bytes after the last complete record.
+/// Otherwise returns the reason why those bytes count as damage.
 fn damage(bytes: &[u8], end: usize) -> Option<String> {
     let is_cut_short = is_cut_short(&bytes[end..]);
     let next = record_behind(bytes, end);
@@ -217,7 +226,7 @@ fn readable(bytes: &[u8]) -> usize {
 }
 
 fn record_behind(bytes: &[u8], broken: usize) -> Option<usize> {
-    // Every record begins with one of six types, in four bytes.
+    // Every record begins with a four-byte number that gives its type. There are six types.
     const TYPES: u32 = 6;
     (broken + 1..bytes.len()).find(|at| {
         let rest = &bytes[*at..];
@@ -231,8 +240,8 @@ fn is_cut_short(mut rest: &[u8]) -> bool {
     read.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof)
 }
 
-/// Whether a sector between `from` and `to` reads as zeros, which means that it never reached the disk. In the first
-/// sector only the bytes from `from` on are checked, since the earlier ones were flushed before.
+/// Whether a sector between `from` and `to` reads as zeros, which means that it never reached the disk.
+/// In the first sector, the bytes before `from` are skipped, because an earlier flush wrote them.
 fn has_lost_sector(bytes: &[u8], from: usize, to: usize) -> bool {
     let first = from / SECTOR_BYTES;
     let last = to.div_ceil(SECTOR_BYTES);

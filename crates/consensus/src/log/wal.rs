@@ -1,4 +1,4 @@
-//! The record types of the write-ahead log: ids in plain text, payloads encrypted.
+//! The record types of the write-ahead log. Ids are stored in plain text, and payloads are encrypted.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -35,9 +35,9 @@ impl Types for Wal {
     }
 }
 
-/// What happens when a flush has reached the disk, or failed to.
+/// The action to run when a flush has succeeded or failed.
 pub(crate) enum FlushCallback {
-    /// Notifies the appends that waited for this flush, then flushes those that arrived meanwhile.
+    /// Notifies the appends that waited for this flush. Then starts a new flush for the appends that arrived meanwhile.
     Group(FlushGuard, Vec<openraft::storage::IOFlushed<C>>, LogEnd),
     /// Notifies one waiter.
     One(tokio::sync::oneshot::Sender<std::io::Result<()>>),
@@ -53,7 +53,7 @@ impl raft_log::Callback for FlushCallback {
                     log.flushed(result, waiters, end);
                 }
             }
-            // The waiter may have given up.
+            // Sending fails if the waiter was cancelled, which is harmless.
             FlushCallback::One(waiter) => drop(waiter.send(result)),
             FlushCallback::Timed(began, timer, then) => {
                 timer(TimedEvent::LogFlush, began.elapsed());
@@ -63,8 +63,10 @@ impl raft_log::Callback for FlushCallback {
     }
 }
 
-/// Ends the process if it is dropped before its flush has a result. That happens only when the writer thread has
-/// exited, for example because it could not remove an old file. No later flush would ever complete.
+/// A guard that ends the process if the guard is dropped before its flush has a result.
+///
+/// That happens only when the writer thread has exited, for example because it could not remove an old file. Without
+/// the writer, no later flush would ever complete.
 pub(crate) struct FlushGuard(Option<Arc<Shared>>);
 
 impl FlushGuard {

@@ -19,14 +19,14 @@ use crate::types::{LogId, log_id};
 
 const FILE: &str = "durable.json";
 
-/// The highest flushed entry and vote, in memory and as saved.
+/// Tracks the highest flushed entry and vote. Holds both the current values and the values last saved to the file.
 pub(crate) struct DurableWatermark {
     path: PathBuf,
     state: Mutex<WatermarkState>,
     /// Held while the file is written. It is separate from `state`, so that recording progress never waits for the
     /// disk.
     writing: Mutex<()>,
-    /// The file is damaged. Only recovery tolerates that.
+    /// Whether the file is damaged. Only `open_remains`, which recovery uses, accepts a damaged file.
     is_damaged: bool,
 }
 
@@ -142,11 +142,11 @@ impl DurableWatermark {
         Ok(())
     }
 
-    /// The id of the entry at the watermark, if a log that ends at `last` does not reach it.
+    /// If a log that ends at `last` does not reach the watermark, returns the id of the entry at the watermark.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         let was = self.state.lock().saved.last?;
-        // Compare the indexes too, not only the ids. A legitimate truncation lowers the watermark first, so a log with
-        // a lower last index has lost entries even if its last term is later.
+        // Ids compare by term first, so compare the indexes too. A legitimate truncation lowers the watermark first.
+        // A log that ends below the watermark's index has therefore lost entries, even if its last term is later.
         let is_there = last.is_some_and(|last| was <= *last && was.index <= last.index);
         (!is_there).then_some(was)
     }
@@ -211,8 +211,8 @@ impl DurableWatermark {
         let written = to.map(|id| self.write(&OnDisk::of(&id, vote))).transpose();
         let saved = match written {
             Ok(Some(())) => DurablePosition { last: to, vote },
-            // If the disk is too full to write the lower watermark, the next arm deletes the old one instead, because
-            // the old one covers entries that are about to be truncated.
+            // If the disk is too full to write the lower watermark, the next arm deletes the file instead. The old
+            // watermark must not remain, because it covers entries that are about to be truncated.
             Err(error) if !files::is_full(&error) => return Err(error),
             Ok(None) | Err(_) => {
                 if self.path.exists() {
@@ -234,8 +234,10 @@ impl DurableWatermark {
             .write(&serde_json::to_vec(mark)?)
     }
 
-    /// Syncs the directory, to make a lowered watermark durable. `save` does not call this: it only raises the
-    /// watermark, and losing that in a power cut is harmless.
+    /// Syncs the directory, to make a lowered watermark durable.
+    ///
+    /// `save` skips this sync because it only raises the watermark. If a power cut undoes that write, the previous,
+    /// lower watermark is still valid.
     fn sync_folder(&self) -> io::Result<()> {
         match self.path.parent() {
             Some(folder) => fs::File::open(folder)?.sync_all(),

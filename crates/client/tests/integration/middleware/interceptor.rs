@@ -134,10 +134,11 @@ async fn token_and_domain_of_different_tenants_are_rejected_and_counted() {
     let house = TwoTenants::open().await;
     let clinic = TestServer::start(&house, by_host_and_token(), true).await;
     let both = || clinic.ask("cho-ray.example", Some("charite"));
-    // Neither tenant is cached yet, so the method is called, but gets no tenant.
+    // Neither tenant is cached yet, so the interceptor cannot compare them and lets the call through.
+    // The method then gets the mismatch error when it asks for its tenant.
     assert_eq!(both().await, mismatch());
     assert_eq!((clinic.calls(), house.fleet.mismatches()), (1, 1));
-    // Both are cached now, so the method is not called.
+    // Both tenants are cached now, so the interceptor rejects the call before it reaches the method.
     assert_eq!(both().await, mismatch());
     assert_eq!((clinic.calls(), house.fleet.mismatches()), (1, 2));
 }
@@ -151,12 +152,13 @@ fn named(by: &str, token: &str) -> Request<()> {
 }
 
 #[tokio::test]
-async fn outer_interceptors_tenant_is_used_only_if_the_inner_one_agrees() {
+async fn nested_interceptors_must_select_the_same_tenant() {
     let house = TwoTenants::open().await;
     let by_header = Select::header(HeaderName::from_static("x-tenant"));
     let mut outer = TenantInterceptor::new(house.fleet.clone(), by_header);
     let mut inner = TenantInterceptor::new(house.fleet.clone(), Select::token(SlugVerifier));
-    // In the first round neither tenant is cached, in the second only the outer one, and in the third both.
+    // Round 1: neither tenant is cached. Round 2: only the outer interceptor's tenant is cached.
+    // Round 3: both tenants are cached.
     for tokens in [["charite", "cho-ray"], ["nobody", "cho-ray"], ["charite", "cho-ray"]] {
         for token in tokens {
             let passed = outer.call(named("cho-ray", token)).and_then(|request| inner.call(request));
@@ -171,7 +173,7 @@ async fn outer_interceptors_tenant_is_used_only_if_the_inner_one_agrees() {
 }
 
 #[tokio::test]
-async fn call_without_a_message_does_not_block_other_lookups() {
+async fn call_that_never_reaches_its_method_does_not_block_other_lookups() {
     let house = TwoTenants::open().await;
     let by_header = Select::header(HeaderName::from_static("x-tenant"));
     let mut interceptor = TenantInterceptor::new(house.fleet.clone(), by_header);

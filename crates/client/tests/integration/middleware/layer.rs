@@ -26,7 +26,8 @@ use crate::support::*;
 const TENANT: HeaderName = HeaderName::from_static("x-tenant");
 
 impl TwoTenants {
-    /// A router that selects by host, header or token. Its only route returns the tenant and the token's subject.
+    /// A router that selects the tenant by host, header or token.
+    /// Its only route returns the tenant and the token's subject.
     fn web(&self) -> Router {
         let select = Select::domain().or(Select::header(TENANT)).or(Select::token(SlugVerifier));
         self.web_by(select)
@@ -240,7 +241,7 @@ async fn missing_layer_and_failing_pool_both_return_500() {
     assert_eq!(ask(&bare, &[]).await.status(), 500);
 
     let failing = get(async |db: TenantDb| -> Result<&str, Refused> {
-        // The registry of this test gives no credentials.
+        // Opening a pool fails, because this test's registry returns no database credentials.
         db.read().await?;
         db.write().await?;
         Ok("in")

@@ -1,4 +1,5 @@
-//! Cancelling a caller at any await leaks no session state to the next caller and loses no connection.
+//! A caller may be cancelled at any await point. The next caller must see none of its session state, and the pool must
+//! not lose a connection.
 //!
 //! ```text
 //! for k = 0, 1, 2, …: start a scenario, poll it k times, drop it ─► check that each tenant's next session is clean
@@ -86,7 +87,7 @@ async fn session_state(session: &mut PgConnection) -> Result<SessionState> {
     })
 }
 
-/// The state of each tenant's next session. It fails if a connection was leaked.
+/// Returns the state of each tenant's next session. Fails if a leak has left a pool without a connection.
 async fn session_states(service: &Fleet) -> Result<Vec<SessionState>> {
     let mut all = Vec::new();
     for hospital in HOSPITALS {
@@ -200,7 +201,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     Ok(fleet)
 }
 
-/// SQL that keeps the tenant's password but lowers its SCRAM iteration count.
+/// Returns SQL that sets the tenant's current password again, with a lower SCRAM iteration count.
 async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
     let tenant = service.resolve(&Selector::domain(&domain(hospital))?).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
@@ -264,7 +265,7 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
         let mut session = pool.acquire().await?;
         session_state(&mut session).await
     };
-    // The number of awaits varies, because a future that is ready at once does not count.
+    // The number of awaits varies between calls, because an await is counted only if it returns `Pending`.
     let (mut least, mut most) = (usize::MAX, 0);
     for hospital in HOSPITALS.repeat(4) {
         let count = awaits(coming_in(hospital)).await?;
@@ -291,13 +292,15 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
     }
     eprintln!("opening a session: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
     ensure!((0..least).all(|polls| left.contains(&polls)), "{least} awaits: {left:?}");
-    // `least` depends on scheduling: on a busy machine more responses have arrived before they are awaited.
+    // Check `most` here, because `least` can be very small on a busy machine.
+    // There, many responses arrive before they are awaited, and those awaits are not counted.
     ensure!(most > 10, "a connection was opened with only {most} awaits");
     service.close().await;
     Ok(())
 }
 
-/// Cancels more resolves than may run concurrently, so that leaked permits would block later ones.
+/// Cancels more `resolve` calls than the concurrency limit allows at once.
+/// If cancelled calls leaked their permits, the later calls would block.
 async fn cancelled_resolve_blocks_no_later_one(fleet: &reeve_local::Fleet) -> Result<()> {
     let service = service(fleet, Limits::default(), false).await?;
     let mut given_up = 0;
@@ -312,7 +315,7 @@ async fn cancelled_resolve_blocks_no_later_one(fleet: &reeve_local::Fleet) -> Re
                 polls = 0;
             }
         }
-        // The same name must resolve again, which shows that the cancelled call released its lock.
+        // A second lookup of the same name must finish. That shows that the cancelled call released its lock.
         let again = service.resolve(&Selector::domain(&name)?).await;
         ensure!(matches!(again, Err(Error::Unknown(_))), "{again:?}");
     }

@@ -1,4 +1,4 @@
-//! Pools leave an old primary whatever state it is in, and callers wait for the new one.
+//! Pools disconnect from an old primary even if it is frozen or dead. Callers wait for the new primary.
 
 use std::{process::Command, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::support::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A backend that is stopped until this is dropped.
+/// Suspends a PostgreSQL backend with `SIGSTOP`, and resumes the backend on drop.
 struct Frozen(String);
 
 impl Frozen {
@@ -52,7 +52,7 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     old.populate(1, 1).await?;
     let mut new = old.standby().await?;
     let limits = |time_limit| Limits {
-        // The budget fits only one pool, so a new pool can open only after the old one has released its connections.
+        // The budget fits only one pool. A new pool can open only after the old pool has released its connections.
         connections_max: 4,
         connections_per_pool_max: 4,
         patience: time_limit,
@@ -78,7 +78,8 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     sessions.truncate(2);
     until("two idle connections", TIMEOUT, async || Ok((pool.num_idle() == 2).then_some(()))).await?;
     let frozen: Vec<Frozen> = pids.into_iter().map(Frozen::new).collect::<Result<_>>()?;
-    // One connection stays in use, one hangs in its reset, one in its ping, and one is idle.
+    // Put the four frozen connections into different states: in use, stuck in a session reset, stuck in a ping, and
+    // idle.
     sessions.truncate(1);
     let mut pinging = Box::pin(pool.acquire());
     ensure!(futures::poll!(&mut pinging).is_pending());
@@ -97,7 +98,8 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     ensure!(pool.connect_options().get_port() == new.port);
     drop((frozen, sessions));
 
-    // sqlx retries a refused connection until its timeout.
+    // Kill both servers. sqlx keeps retrying a refused connection until the pool's timeout.
+    // The next election must end that wait early.
     old.kill();
     new.kill();
     let mut connecting = Box::pin(pool.acquire());

@@ -1,4 +1,5 @@
-//! With more tenants than connections, no tenant gets another's session and the budget holds.
+//! With more tenants than connections, no tenant gets another tenant's session.
+//! The connection budget is never exceeded.
 
 use std::time::Duration;
 
@@ -61,7 +62,7 @@ async fn long_held_session_does_not_block_the_eviction_of_another_pool() -> Resu
     let oldest = pool(0).await?;
     let kept = oldest.acquire().await?;
     let brief = pool(1).await?.acquire().await?;
-    // The second pool becomes idle only after the oldest one has been evicted.
+    // Return the second pool's connection only after the oldest pool has been evicted.
     let given_back = async {
         oldest.close_event().await;
         drop(brief);
@@ -98,7 +99,8 @@ async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Resu
     let at_work = (first.begin().await?, second.begin().await?);
     used(&resting).await?;
 
-    // The idle pool is evicted, and not the one in use.
+    // Tenant 0 needs a new pool for its new credential. To make space, the fleet evicts the idle pool.
+    // Tenant 0's old pool is still in use, and stays open.
     rotate(0, 10);
     let successor = pool(0).await?;
     let on_successor = successor.begin().await?;
@@ -106,7 +108,7 @@ async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Resu
     at_work.0.commit().await?;
     used(&first).await?;
 
-    // No current pool is idle, so the idle pool with an old credential is evicted.
+    // Tenant 1 needs a new pool too. The only idle pool is tenant 0's old pool, so the fleet evicts that pool.
     rotate(1, 11);
     let on_next = pool(1).await?.begin().await?;
     ensure!(first.is_closed() && !second.is_closed() && !successor.is_closed());

@@ -1,4 +1,4 @@
-//! Writes go to the primary; reads go to a reachable standby, or to the primary if there is none.
+//! Writes go to the primary. Reads go to a standby, or to the primary if no standby is reachable.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn pool(fleet: &Fleet, access: Access) -> Result<PgPool> {
     Ok(fleet.pool(&tenant, access).await?)
 }
 
-/// The only tenant's resolution, with a standby.
+/// The resolution of the test's only tenant, with `standby` as its read endpoint.
 fn with_standby(primary: &Server, standby: &Server) -> v1::Resolution {
     let primary_only = primary.tenant(0, 1);
     v1::Resolution {

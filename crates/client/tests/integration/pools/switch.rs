@@ -1,4 +1,4 @@
-//! During the switch of an online move, callers wait and none fails.
+//! While an online move switches a tenant to its new group, the client holds calls instead of failing them.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Long enough for a call that is not held to finish.
+/// A call finishes within this time unless the client is holding it.
 const A_WHILE: Duration = Duration::from_millis(300);
 
 fn at(server: &Server, placement_number: u64, mod_revision: u64) -> v1::Resolution {
@@ -62,7 +62,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     let pool = fleet.pool(&tenant, Access::Write).await?;
     let reader = fleet.pool(&tenant, Access::Read).await?;
     ensure!(port(&reader).await? == standby.port);
-    // Of the pool's three callers, one finds an idle connection and the others must connect.
+    // Three of these calls use `pool` directly. One of them finds an idle connection, and the other two must connect.
     let callers = || {
         let calls: [LocalBoxFuture<'_, Result<u16>>; 6] = [
             port(&reader).boxed_local(),
@@ -75,14 +75,14 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
         Box::pin(try_join_all(calls))
     };
 
-    // The first switch is abandoned. A request keeps its transaction open during the hold, and can still use it.
+    // The first switch is abandoned. A transaction that began before the hold stays usable during the hold.
     let mut open = pool.begin().await?;
     port(&pool).await?;
     wait_idle(&pool, 1).await?;
     feed.change(held(at_source(10)), 10);
     let mut waiting = callers();
     ensure!(timeout(A_WHILE, &mut waiting).await.is_err());
-    ensure!(source.open_sessions()? == 2, "a held pool has connected");
+    ensure!(source.open_sessions()? == 2, "a pool opened a connection during the hold");
     ensure!(port(&mut *open).await? == source.port);
     feed.change(at_source(11), 11);
     let ports = waiting.await?;
@@ -114,7 +114,7 @@ async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant(
     feed.change(at(&source, 3, 16), 16);
     ensure!(port(&mut *late.await?).await? == source.port);
 
-    // A tenant that is suspended during the hold fails its callers at once.
+    // If the tenant is suspended during the hold, the waiting calls fail at once.
     let pool = fleet.pool(&tenant, Access::Write).await?;
     feed.change(held(at(&source, 3, 17)), 17);
     let suspend = async {

@@ -1,4 +1,4 @@
-//! A hung node delays a resolve only briefly, because the call is hedged to another node.
+//! A hung node delays `resolve` only briefly, because the client hedges: it also sends the call to another node.
 
 use std::{
     sync::{
@@ -25,7 +25,7 @@ fn answer(tenant: &str, revision: u64) -> v1::ResolveResponse {
             mod_revision: revision,
             ..Default::default()
         }),
-        // A response of unknown age is not reused, so each resolve makes a call.
+        // Leave `staleness` unset. The client does not reuse a response of unknown age, so each `resolve` calls a node.
         freshness: Some(v1::Freshness { revision, ..Default::default() }),
         ..Default::default()
     }
@@ -44,7 +44,7 @@ fn cho_ray() -> Selector {
     Selector::slug("cho-ray").unwrap()
 }
 
-/// A selector that is not cached, so that there is no fallback.
+/// A selector that is not cached, so that the client cannot fall back to an earlier response.
 fn uncached_selector() -> Selector {
     Selector::slug("never-asked").unwrap()
 }
@@ -94,7 +94,8 @@ impl HangingNode {
     }
 }
 
-/// Two healthy nodes and a fleet that has used one of them. That preferred node hangs from now on.
+/// Starts two nodes and resolves once, so that the fleet prefers one of them. Then makes that node hang.
+/// Returns the fleet, the hanging node and the healthy node.
 async fn first_hangs(cluster: &Cluster, says: [v1::ResolveResponse; 2]) -> (Fleet, HangingNode, HangingNode) {
     let [one, two] = says;
     let one = HangingNode::new(cluster, 1, one).await;
@@ -109,7 +110,7 @@ async fn first_hangs(cluster: &Cluster, says: [v1::ResolveResponse; 2]) -> (Flee
     (fleet, first, second)
 }
 
-/// The number of hedged calls and of those that the second node answered, read from the metrics.
+/// Reads two counters from the metrics: all hedged calls, and the hedged calls that the second node answered.
 fn hedges(fleet: &Fleet) -> [String; 2] {
     let mut registry = prometheus_client::registry::Registry::default();
     fleet.register_metrics(&mut registry);
@@ -169,7 +170,7 @@ async fn older_response_from_the_second_node_is_ignored() {
     // One node is lagging, and still resolves the slug to its previous tenant.
     let (new, old) = (answer("t_00000000000b", 100), answer("t_00000000000a", 90));
     let (one, two) = (HangingNode::new(&cluster, 1, new).await, HangingNode::new(&cluster, 2, old).await);
-    // Each fleet starts with a random node; repeat until it is the up-to-date one.
+    // Each fleet starts with a random node. Repeat until a fleet starts with the up-to-date node.
     loop {
         let fleet = fleet(&cluster, &[&one.node, &two.node]);
         let before = one.node.calls();
@@ -198,7 +199,8 @@ async fn writes_are_never_hedged() {
     let api = Api::connect(&[one.node.addr(), two.node.addr()], &cluster.client()).unwrap();
     let order = v1::CreateTenantRequest { request_id: "r-1".into(), ..Default::default() };
     let mut request = tonic::Request::new(order);
-    // Longer than the maximum hedge delay, and shorter than the timeout of one attempt.
+    // This deadline is longer than the maximum hedge delay, and shorter than the timeout of one attempt.
+    // A call to the second node could therefore only be a hedge.
     request.set_timeout(Duration::from_secs(2));
     api.tenants().create_tenant(request).await.unwrap_err();
     assert_eq!(one.node.calls() + two.node.calls(), 1);

@@ -1,4 +1,4 @@
-//! Runs concurrent callers for many tenants; each checks that it got its own tenant's session.
+//! Runs concurrent callers for many tenants. Each caller checks that its session belongs to the right tenant.
 
 use std::{
     sync::{
@@ -34,7 +34,7 @@ pub struct LoadReport {
     /// Calls whose pool was evicted before they could use it. Each was retried.
     pub overtaken: u64,
     pub tenants: usize,
-    /// The most sessions that this process had open at once.
+    /// The largest number of sessions that this process had open at the same time.
     pub sessions_max: usize,
     pub took: Duration,
 }
@@ -166,7 +166,7 @@ impl CallerStats {
     }
 }
 
-/// Draws a tenant from a Zipf distribution with exponent 1, with the busy tenants scattered over the range.
+/// Draws a tenant from a Zipf distribution with exponent 1. The busy tenants' numbers are spread over the whole range.
 fn draw(tenants: usize, chance: &mut u64) -> usize {
     *chance ^= *chance << 13;
     *chance ^= *chance >> 7;

@@ -1,6 +1,6 @@
-//! gRPC servers over TLS whose responses a test scripts.
+//! Fake registry nodes: gRPC servers over TLS that send the responses that a test provides.
 
-#![allow(dead_code, reason = "each test file uses its own part of this")]
+#![allow(dead_code, reason = "each test file uses only some of these helpers")]
 
 pub mod load;
 pub mod polls;
@@ -74,7 +74,7 @@ impl Cluster {
         self.credentials("svc/ehr", &Usage::Client)
     }
 
-    /// Starts a node that responds with `handler` until it is dropped.
+    /// Starts a node that responds with `handler`. Dropping the node stops it.
     pub async fn node(&self, number: u64, handler: Handler) -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -119,7 +119,7 @@ pub async fn dead() -> String {
     listener.local_addr().unwrap().to_string()
 }
 
-/// Answers every call of these paths with one message, and UNIMPLEMENTED to the rest.
+/// A handler that returns a fixed message for each listed method, and UNIMPLEMENTED for any other method.
 pub fn table<M: Message>(answers: impl IntoIterator<Item = (&'static str, M)>) -> Handler {
     let answers: BTreeMap<&str, Bytes> =
         answers.into_iter().map(|(method, message)| (method, frame(&message))).collect();

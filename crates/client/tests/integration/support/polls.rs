@@ -34,7 +34,7 @@ pub async fn cancelled_after<T>(times: usize, future: impl Future<Output = T>) -
     .await
 }
 
-/// Runs a future to its end, and counts its awaits on the way.
+/// Runs a future to completion, and counts how often it returned `Pending`.
 pub async fn awaits<T>(future: impl Future<Output = Result<T>>) -> Result<usize> {
     let mut future = pin!(future);
     let mut count = 0;

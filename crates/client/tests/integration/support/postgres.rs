@@ -1,4 +1,5 @@
-//! Runs a real PostgreSQL server over TLS, without a fleet, with many roles and databases and optionally a standby.
+//! Runs a real PostgreSQL server with TLS, outside any fleet.
+//! A test can add many roles and databases to the server, and can start a standby.
 
 use std::{
     collections::HashSet,
@@ -94,7 +95,7 @@ impl Server {
             .map(drop)
     }
 
-    /// A superuser session over the Unix socket, which `open_sessions` does not count.
+    /// Opens a superuser session. It uses the Unix socket, so `open_sessions` does not count it.
     pub async fn superuser(&self) -> Result<PgConnection> {
         let options = PgConnectOptions::new_without_pgpass()
             .socket(self.folder.path().join("data"))
@@ -105,7 +106,8 @@ impl Server {
         Ok(PgConnection::connect_with(&options).await?)
     }
 
-    /// Creates a role for each tenant, spread over `databases` databases. Each role may connect only to its own.
+    /// Creates a role for each tenant, and spreads the tenants over `databases` databases.
+    /// Each role may connect only to its tenant's database.
     pub async fn populate(&self, tenants: usize, databases: usize) -> Result<()> {
         let mut owner = self.superuser().await?;
         // Hash the password once and copy the SCRAM verifier. Hashing it for thousands of roles would take minutes.
@@ -219,7 +221,8 @@ fn folder() -> Result<(tempfile::TempDir, PathBuf)> {
     Ok((folder, data))
 }
 
-/// Starts the server. The socket directory and port are overridden, because a standby's configuration is copied.
+/// Starts the server. The socket directory and port are set on the command line, because a standby's configuration
+/// file is a copy of the primary's.
 fn run(data: &Path, port: u16) -> Result<Child> {
     let socket = format!("unix_socket_directories={}", data.display());
     let mut postgres = as_owner("postgres")?;

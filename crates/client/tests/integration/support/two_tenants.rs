@@ -17,7 +17,8 @@ use super::{Cluster, Handler, Node, frame, one};
 pub const CHO_RAY: &str = "t_000000000001";
 pub const CHARITE: &str = "t_000000000002";
 
-/// A registry with two active hospitals that have several claims each, a suspended one, and one whose lookup fails.
+/// A registry with two active tenants, each with several claims.
+/// In addition, `asleep.example` resolves to a suspended tenant, and the lookup of `down.example` fails.
 fn registry() -> Handler {
     Arc::new(|path, message| {
         let path = path.to_owned();
@@ -51,7 +52,7 @@ fn answer(tenant: &str, state: State) -> v1::ResolveResponse {
     v1::ResolveResponse { resolution: Some(resolution), freshness: Some(freshness), explanation: Vec::new() }
 }
 
-/// Accepts any slug as a token for that tenant.
+/// Treats a token as a tenant's slug, and accepts any valid slug.
 pub struct SlugVerifier;
 
 impl Verify for SlugVerifier {
@@ -63,7 +64,7 @@ impl Verify for SlugVerifier {
     }
 }
 
-/// A fleet without a watch, which asks the registry for each uncached tenant.
+/// A fleet that uses the scripted registry. The fleet has no watch, so it looks up each uncached tenant.
 pub struct TwoTenants {
     pub fleet: Fleet,
     _node: Node,

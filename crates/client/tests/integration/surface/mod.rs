@@ -1,4 +1,5 @@
-//! Checks that the public API matches the listing, exposes tonic only in `grpc`, and has extensible types.
+//! Checks the public API. It must match the listing in `tests/surface/api.txt`, and must expose tonic only in the
+//! `grpc` module. Its data types must be `#[non_exhaustive]`.
 
 mod walk;
 
@@ -53,7 +54,8 @@ fn exports(one: &PublicItem) -> Vec<&str> {
     paths.split(',').filter_map(|path| words(path).last()).collect()
 }
 
-/// An item's lines in the listing. A `pub use` has one per name, so that moving a private module changes none.
+/// An item's lines in the listing. A `pub use` gets one line per exported name, without the path.
+/// That way, moving a private module does not change the listing.
 fn lines(one: &PublicItem) -> Vec<String> {
     let names = exports(one);
     match one.text.split_once("pub use ") {
@@ -71,7 +73,8 @@ fn alias(one: &PublicItem) -> Option<(&str, &str)> {
     names.split_once(" = ").filter(|_| attributes.contains("#[deprecated"))
 }
 
-/// Lists a renamed type under its old name for as long as the alias exists, so that a rename only adds a line.
+/// Replaces a renamed type's new name with its old name, if a deprecated alias for the old name exists.
+/// A rename then changes no existing line of the listing, and only adds a line for the alias.
 fn with_old_names(line: String, aliases: &[(&str, &str)]) -> String {
     if line.contains("#[deprecated") {
         return line;

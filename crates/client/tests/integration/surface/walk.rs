@@ -1,6 +1,6 @@
 //! Lists a crate's public items by scanning its source.
 //!
-//! It resolves no types, and lists what a macro generates as the macro's call.
+//! The scan does not resolve types. For generated items, it lists the macro call instead of the items.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use std::{
 /// One item of the public API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublicItem {
-    /// The type, function or module that it belongs to.
+    /// The type, function or module that the item belongs to.
     pub of: String,
     /// Its declaration on one line, without a function body.
     pub text: String,
@@ -27,7 +27,7 @@ struct Item {
     body: String,
 }
 
-/// The source files in a folder by relative path, without comments and without test files.
+/// Reads a folder's source files, keyed by relative path. Skips test files and strips comments.
 pub fn sources(folder: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -56,7 +56,7 @@ pub fn shown(sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     all
 }
 
-/// The items with these names, and their methods and trait impls, from any file.
+/// Searches all files for the items with these names, and for their methods and trait impls.
 pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Vec<PublicItem> {
     let everything = sources.values().flat_map(|text| items(text));
     let hidden = everything.filter_map(|item| name(&item.head));
@@ -71,7 +71,8 @@ pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Ve
     all
 }
 
-/// Prepends the expansion of each `$name` macro call to a source. Counter and id types are defined that way.
+/// Expands the calls of a file's own macros by substituting `$name`, and prepends the expansions to the file's text.
+/// The scan needs this to find the counter and id types, which such macros define.
 pub fn spelled_out(text: &str) -> String {
     let mut made = String::new();
     for rest in text.split("macro_rules! ").skip(1) {
@@ -118,7 +119,7 @@ fn modules(
     }
 }
 
-/// The listing entries that an item contributes to the types in `names`, as pairs of owner and text.
+/// The item's entries in the listing, as pairs of owner and text. `names` holds the exported names.
 fn of_item(item: &Item, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> Vec<(String, String)> {
     let whole = |text: &str| format!("{}{text}", item.attributes);
     if let Some(head) = item.head.strip_prefix("impl") {
@@ -153,7 +154,8 @@ fn of_item(item: &Item, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> 
     vec![(name, whole(&text))]
 }
 
-/// The type that an `impl` belongs to. For an impl on a foreign type, it is the first of our types that it mentions.
+/// The type that an `impl` is listed under. An impl on a foreign type is listed under the first of our types that
+/// appears in the impl's header.
 fn owner(head: &str, names: &BTreeSet<String>, hidden: &BTreeSet<String>) -> Option<String> {
     let (of, what) = head.split_once(" for ").unwrap_or(("", head));
     let what = what.split(" where ").next().unwrap_or_default();

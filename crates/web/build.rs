@@ -1,4 +1,4 @@
-//! Lists the runbooks for the console, which serves them from the program itself.
+//! Generates the list of runbooks that are compiled into the program, so that the console can serve them.
 
 use std::error::Error;
 use std::fmt::Write;

@@ -1,12 +1,13 @@
-//! A node's threads: one for consensus and the peer listener, the others for everything else.
+//! A node's threads. One thread runs consensus and the peer listener, and the other threads run everything else.
 //!
 //! ```text
 //! consensus:  openraft ─ apply ─ peer listener ─ peer channels     votes, heartbeats, appends
 //! calls:      API ─ watch streams ─ controller ─ probes            as many as `runtime.worker_threads`
 //! background: snapshots ─ hashes of the whole State ─ scrubbing    one per job, at low priority
 //! ```
-//! A flood of API calls keeps only the call threads busy. A local read stays on its thread, because State is published
-//! to all threads. A write or a linearizable read passes to the consensus thread and back once.
+//! A flood of API calls keeps only the `calls` threads busy. A local read never leaves its `calls` thread, because
+//! every thread can read the published State. A write or a linearizable read makes one round trip to the consensus
+//! thread.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -15,10 +16,11 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// On a busy CPU, this gives a background thread about a tenth of a normal thread's time.
+/// The nice value of background threads. On a busy CPU, such a thread gets about a tenth of a normal thread's time.
 const NICE: i32 = 10;
-/// How long an exiting node waits for blocking work. Dropping a runtime would wait without a limit, and a DNS lookup of
-/// a peer that is gone can block for 10 s or more. Every write to disk is safe to interrupt.
+/// How long an exiting node waits for blocking tasks. The limit is needed because a DNS lookup of a peer that is gone
+/// can block for 10 s or more, and simply dropping the runtime would wait for that lookup. Abandoning the tasks is
+/// safe, because every write to disk can be interrupted safely.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The threads that run a node's async tasks.
@@ -34,7 +36,8 @@ struct ConsensusThread {
 }
 
 impl Threads {
-    /// Starts `calls` threads for API calls, and one more for consensus if `is_consensus_apart` is set.
+    /// Starts the threads for API calls; `calls` is their number. If `is_consensus_apart` is set, also starts a
+    /// separate thread for consensus.
     pub fn begin(calls: usize, is_consensus_apart: bool) -> io::Result<Threads> {
         Ok(Threads {
             calls: for_calls(calls)?,
@@ -48,7 +51,7 @@ impl Threads {
         apart.unwrap_or_else(|| self.calls.handle()).clone()
     }
 
-    /// Runs a future to completion on the call threads, then shuts down all threads.
+    /// Runs a future to completion on the runtime for API calls, then shuts down all threads.
     pub fn run<T>(self, future: impl Future<Output = T>) -> T {
         let ended = self.calls.block_on(future);
         if let Some(consensus) = self.consensus {
@@ -89,8 +92,9 @@ pub fn step_back() {
     }
 }
 
-/// Yields the CPU between two pieces of long work. A low priority alone is not enough: once such a thread runs, it
-/// keeps the CPU for milliseconds, and a Raft write has to wait for the CPU about twenty times.
+/// Yields the CPU between two pieces of a long job. A low priority alone is not enough, because once a low-priority
+/// thread is running, it keeps the CPU for milliseconds. One Raft write has to wait for the CPU about twenty times, so
+/// those delays add up.
 pub fn give_way() {
     std::thread::sleep(Duration::from_micros(1));
 }
@@ -107,7 +111,8 @@ pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
     is_done.await.map_err(|_| io::Error::other("a background task panicked"))
 }
 
-/// Builds the runtime for API calls. With one thread it uses the current-thread runtime, which avoids handoffs.
+/// Builds the runtime for API calls. If `threads` is 1, this is tokio's current-thread runtime, which avoids handing
+/// tasks from one thread to another.
 fn for_calls(threads: usize) -> io::Result<Runtime> {
     match threads {
         1 => Builder::new_current_thread().enable_all().build(),
@@ -180,7 +185,7 @@ mod tests {
                 tokio::task::yield_now().await;
                 done.send(()).unwrap();
             });
-            // The calls' only thread is held here; with a shared runtime this would never return.
+            // Block the only thread for API calls. If consensus shared this thread, `recv` would never return.
             is_done.recv().unwrap();
         });
     }

@@ -16,12 +16,13 @@ pub trait AppliedSink: Send + Sync {
     /// Receives a batch of applied changes. It runs on the consensus thread, so it must not block. The one exception is
     /// waiting for space in the archive's queue (docs/contributing/internals.md).
     fn applied(&self, batch: &[Arc<Applied>]);
-    /// A snapshot replaced the State. The changes in between were not passed to `applied`.
+    /// Called after a snapshot has replaced the State. The changes between the old State and the snapshot are never
+    /// passed to `applied`.
     fn installed(&self, state: &State);
-    /// Everything up to this revision must survive a power cut once this returns.
+    /// Makes the changes up to revision `upto` durable. Once the call succeeds, they must survive a power cut.
     fn make_durable(&self, upto: Revision) -> Result<(), NotDurable>;
-    /// The observer of disk and peer latencies. It must not hold a `Consensus`: the log stores the observer, so that
-    /// would be a reference cycle.
+    /// Returns the observer of disk and peer latencies. The observer must not hold a `Consensus`. A `Consensus` owns
+    /// the log and the log stores the observer, so the three would form a reference cycle.
     fn timer(&self) -> LatencyObserver {
         Arc::new(|_, _| {})
     }
@@ -36,7 +37,8 @@ pub enum NotDurable {
     Ever(io::Error),
 }
 
-/// Receives the duration of a disk operation or a peer call. It also runs on the log's thread, and must not block.
+/// A callback that receives the duration of a disk operation or a peer call. It must not block, because the log's
+/// writer thread is one of its callers.
 pub type LatencyObserver = Arc<dyn Fn(TimedEvent, Duration) + Send + Sync>;
 
 /// An operation whose duration is measured: a disk operation, or a call from the leader to a peer.
@@ -56,16 +58,17 @@ pub enum TimedEvent {
 /// The registry's handlers for requests from peers.
 #[async_trait]
 pub trait PeerHandlers: Send + Sync {
-    /// Checks a proposal against the policy again, on the leader.
+    /// Repeats the policy check for a proposal. It runs on the leader, before the proposal is appended to the log.
     fn admit(&self, state: &State, proposal: &ForwardedProposal) -> Result<(), Refusal>;
-    /// Answers a question to the leader.
+    /// Runs on the leader, and answers a request that a node sent with `Consensus::ask`.
     async fn ask(&self, question: Bytes) -> Result<Bytes, String>;
     /// Returns a range of this node's archive.
     async fn fetch_archive(&self, range: Bytes) -> Result<Vec<Bytes>, String>;
-    /// Whether this node's archive is complete. Must not block.
+    /// Whether this node's archive is complete. This method must not block.
     fn archive_is_whole(&self) -> bool;
 
-    /// Whether the archive has been opened, so that its completeness is known. A large one opens after Raft starts.
+    /// Whether the archive has been opened. Until then, it is unknown whether the archive is complete. A large archive
+    /// finishes opening only after Raft has started.
     fn archive_is_open(&self) -> bool {
         true
     }
@@ -75,7 +78,7 @@ pub trait PeerHandlers: Send + Sync {
 pub trait Dialer: Send + Sync {
     /// A lazily connected channel to a node at this address.
     fn channel(&self, node: u64, address: &str) -> Channel;
-    /// An in-memory channel to a node of the same simulation, used instead of `channel`.
+    /// An in-memory channel to a node of the same simulation. If this returns `Some`, `channel` is not used.
     #[cfg(test)]
     fn line(&self, _node: u64) -> Option<crate::tests::sim::environment::transport::MemoryChannel> {
         None

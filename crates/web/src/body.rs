@@ -1,4 +1,4 @@
-//! Reads request bodies within limits of size and time.
+//! Reads request bodies, with a size limit and a timeout.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(crate) struct BodyReader {
 }
 
 impl BodyReader {
-    /// Refuses a body that declares too many bytes, before any is read.
+    /// Creates a reader. Fails without reading anything if the body's declared length exceeds the limit.
     pub(crate) fn new(body: Body, limits: BodyLimits) -> Result<BodyReader, ApiError> {
         if body.size_hint().lower() > limits.bytes as u64 {
             return Err(too_large(limits.bytes));
@@ -42,7 +42,7 @@ impl BodyReader {
         Ok(BodyReader { body, limits, deadline: Instant::now() + limits.timeout, received: Vec::new() })
     }
 
-    /// Reads the body. Returns true if it ends within `bytes`, or false as soon as more have arrived.
+    /// Reads until the body ends or its size exceeds `bytes`. Returns true if the body ended first.
     pub(crate) async fn ends_within(&mut self, bytes: usize) -> Result<bool, ApiError> {
         while self.received.len() <= bytes {
             let next = timeout_at(self.deadline, self.body.frame()).await;
@@ -65,7 +65,8 @@ impl BodyReader {
     }
 }
 
-/// Middleware for routes that take only forms: it receives the body before the handler runs.
+/// Middleware for routes that accept only forms. It reads the whole body before the handler runs, and refuses a body
+/// that is too large or arrives too slowly.
 pub(crate) async fn limit_forms(State(limits): State<BodyLimits>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
     let limits = BodyLimits { bytes: limits.bytes.min(SMALL_BYTES_MAX), ..limits };

@@ -7,7 +7,7 @@ use axum::routing::get;
 use http::header;
 use sha2::{Digest, Sha256};
 
-/// The path, media type and content of each.
+/// The path, media type and content of each asset.
 const ASSETS: [(&str, &str, &str); 3] = [
     ("/assets/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
     ("/assets/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),

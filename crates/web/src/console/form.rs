@@ -34,7 +34,8 @@ impl Field {
         Field { is_hidden: true, ..Field::text(name, String::new(), value) }
     }
 
-    /// `choices` are values with their labels. If there are none, the field is rendered as a text field.
+    /// A drop-down list. `choices` holds pairs of value and label. If `choices` is empty, the field is rendered as a
+    /// text field.
     pub fn select(
         name: &'static str,
         label: String,
@@ -66,7 +67,7 @@ impl Field {
         !self.is_hidden
     }
 
-    /// Carries this field's value to the next step.
+    /// Returns a hidden copy of this field, which carries the value to the dialog's next step.
     pub(super) fn to_hidden(&self) -> Field {
         Field::hidden(self.name, &self.value)
     }
@@ -94,8 +95,8 @@ struct Submit<'a> {
     label: &'a str,
 }
 
-/// A submit button. It sends `step` as a form field, unless that is empty. With `Emphasis::Plain` it skips the
-/// browser's form validation.
+/// A submit button. If `step` is not empty, the button sends it as a form field. A button with `Emphasis::Plain` skips
+/// the browser's form validation.
 pub fn submit(emphasis: Emphasis, step: &'static str, label: &str) -> Markup {
     Markup::of(&Submit { class: emphasis.class(), step, skips_checks: emphasis == Emphasis::Plain, label })
 }

@@ -13,12 +13,12 @@ pub fn now() -> i64 {
     since.map_or(0, |since| since.as_secs() as i64)
 }
 
-/// RFC 3339, to the second.
+/// Formats a time in RFC 3339, without fractions of a second.
 fn exact(time: Timestamp) -> String {
     jiff::Timestamp::from_second(time.seconds).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// "2026-11-23 22:15:00 UTC", which the restore form also accepts.
+/// Formats a time like "2026-11-23 22:15:00 UTC". The restore form accepts this format as input.
 pub fn utc(time: Timestamp) -> String {
     exact(time).replace('T', " ").replace('Z', " UTC")
 }
@@ -43,12 +43,13 @@ pub fn short_name(principal: &str) -> &str {
     principal.rsplit('/').next().unwrap_or(principal)
 }
 
-/// A principal's id without its cluster. Use it where a person must not be confused with a token of the same name.
+/// A principal's id without its cluster, such as "person/alice". Use it where readers must be able to tell a person
+/// from a token of the same name.
 pub fn kind_and_name(principal: &str) -> &str {
     principal.splitn(4, '/').nth(3).unwrap_or(principal)
 }
 
-/// A path of these segments, each percent-encoded.
+/// Percent-encodes each segment, and joins the segments into a URL path.
 pub fn path(segments: &[&str]) -> String {
     let encode =
         |segment: &&str| url::form_urlencoded::byte_serialize(segment.as_bytes()).collect::<String>();
@@ -56,7 +57,7 @@ pub fn path(segments: &[&str]) -> String {
     format!("/{}", encoded.join("/").replace('+', "%20"))
 }
 
-/// A path with those parameters that have a value.
+/// Appends a query string to a path. Parameters with an empty value are left out.
 pub fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     for (name, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
@@ -69,7 +70,7 @@ pub fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 impl Language {
-    /// The word for a value of an enum of the API: "rolled back" for `STATE_ROLLED_BACK`.
+    /// The translated display text for an API enum value, such as "rolled back" for `STATE_ROLLED_BACK`.
     pub fn word(self, name: &str) -> String {
         let word = name.split_once('_').map_or(name, |(_, word)| word);
         match word {
@@ -88,7 +89,7 @@ impl Language {
         digits
     }
 
-    /// A length of time in its largest unit.
+    /// Formats a length of time in a single unit: seconds, minutes, hours or days.
     pub fn length(self, seconds: i64) -> String {
         match seconds.max(0) {
             seconds @ ..120 => self.fill("{} s", &[&seconds.to_string()]),
@@ -98,7 +99,7 @@ impl Language {
         }
     }
 
-    /// Like [`Self::length`], but in milliseconds for less than a second.
+    /// Like [`Self::length`], but shows a duration of less than a second in milliseconds.
     pub fn duration(self, duration: Duration) -> String {
         match duration.seconds {
             0 => format!("{} ms", duration.nanos / 1_000_000),
@@ -106,7 +107,7 @@ impl Language {
         }
     }
 
-    /// "5 min ago" or "in 5 min", with the exact time as its title.
+    /// Formats a time relative to now, such as "5 min ago" or "in 5 min". The tooltip shows the exact time.
     pub fn relative(self, time: Option<Timestamp>) -> Markup {
         let Some(time) = time else { return nothing() };
         let label = match now() - time.seconds {

@@ -1,10 +1,10 @@
-//! The security headers of every response of the console.
+//! The security headers that the console adds to every response.
 
 use axum::response::Response;
 use http::{HeaderName, HeaderValue, header};
 
-/// Allows only this site's own script, style sheet and images. Forbids inline code, framing, and sending forms to other
-/// sites.
+/// The content security policy. It allows only this site's own script, style sheet and images. It forbids inline code,
+/// embedding the console in a frame, and sending forms to other sites.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -12,7 +12,8 @@ const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", POLICY),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
-    // Not "no-referrer": a browser would then send `Origin: null` with forms, which the cross-site check refuses.
+    // Do not use "no-referrer" here. With that policy a browser submits forms with `Origin: null`, and the console
+    // would refuse them as cross-site requests.
     ("referrer-policy", "same-origin"),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),

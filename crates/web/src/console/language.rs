@@ -1,11 +1,12 @@
-//! English and Vietnamese. The English text is the key, and `vi.tsv` holds its translation.
+//! The console's two languages, English and Vietnamese. The code contains the English texts, and `vi.tsv` maps each
+//! English text to its translation.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use http::{HeaderMap, header};
 
-/// The cookie that remembers a choice. It holds nothing but the language's tag.
+/// The cookie that remembers the user's choice of language. It holds only the language tag.
 pub(super) const COOKIE: &str = "reeve_language";
 
 static VIETNAMESE: LazyLock<HashMap<&'static str, &'static str>> =
@@ -18,8 +19,8 @@ pub enum Language {
 }
 
 impl Language {
-    /// The language in the URL, else the one in the cookie, else the browser's first preference that the console
-    /// supports.
+    /// Picks the language for a request. It takes the first supported language that it finds in the URL (`chosen`),
+    /// then in the cookie, then in the browser's `Accept-Language` header. The default is English.
     pub(super) fn of(chosen: &str, headers: &HeaderMap) -> Language {
         let entries = |name: header::HeaderName, separator: char| {
             let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_not_read_as_a_pattern() {
+    fn braces_in_a_value_are_not_treated_as_a_placeholder() {
         assert_eq!(Language::English.fill("{} of {}", &["{}", "3"]), "{} of 3");
     }
 }

@@ -1,4 +1,5 @@
-//! Simulated clients: they write, retry, read at every level, and report the results to the oracle.
+//! Simulated clients. They write, retry their writes, and read at every consistency level. They report each result to
+//! the oracle, which checks the invariants.
 
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ async fn write(world: &SimCluster, number: u64, sequence: u64) {
     }
 }
 
-/// Proposes through a random node. `None` if the outcome is unknown.
+/// Proposes a command through a random node. Returns `None` if the outcome is unknown.
 pub async fn say(world: &SimCluster, command: Command, request: &str) -> Option<(u64, Committed)> {
     let node = pick(&world.running())?;
     let proposal = entry(Actor::Pilot, Some(request), command);

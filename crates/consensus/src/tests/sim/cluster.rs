@@ -1,4 +1,4 @@
-//! The simulated cluster: real consensus nodes, disks that outlive them, and the network between them.
+//! The simulated cluster: real consensus nodes, the network between the nodes, and disks that survive a node's crash.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,11 +41,12 @@ pub struct ClusterSize {
     pub trailing_entries: u64,
 }
 
-/// The ordinary clock faults put log time at most this far ahead of the true time. A larger offset means that the
-/// leader followed the one clock that `ClockFarAhead` set a year ahead.
+/// How far the time stamped on log entries may be ahead of the true time. The fault `ClockJump` stays within this
+/// limit. The fault `ClockFarAhead` sets one node's clock a year ahead, so a larger offset means that the leader
+/// trusted that clock.
 const AHEAD_MAX_MS: u64 = 2 * 3_600_000;
 
-/// Cheap to clone.
+/// A handle to the simulated cluster. It is cheap to clone.
 #[derive(Clone)]
 pub struct SimCluster(Arc<Inner>);
 
@@ -143,7 +144,7 @@ impl SimCluster {
         Some(self.0.nodes.lock().get(&id)?.sim_archive.clone())
     }
 
-    /// The leader with the highest term that any running node knows of.
+    /// Asks each running node which node leads, and returns the answer that has the highest term.
     pub fn leader(&self) -> Option<u64> {
         let believed = self.running().into_iter().filter_map(|id| {
             let now = self.consensus(id)?.leadership().borrow().clone();
@@ -152,7 +153,7 @@ impl SimCluster {
         believed.max().map(|(_, leader)| leader)
     }
 
-    /// Runs `work` as a task of a node. `None` if the node is not running or dies meanwhile.
+    /// Runs `work` as a task of a node. Returns `None` if the node is not running, or dies before `work` finishes.
     pub async fn at<T, F>(&self, id: u64, work: impl FnOnce(Consensus) -> F) -> Option<T>
     where
         T: Send + 'static,
@@ -227,7 +228,8 @@ impl SimCluster {
             timing: Timing::LAN,
             snapshot_entries: self.0.size.snapshot_entries,
             trailing_entries: self.0.size.trailing_entries,
-            // The divergence check uses a real thread, so it is off. The run compares the States at its end.
+            // This long interval turns off the divergence check, which would use a real thread. Instead, the
+            // simulation compares the nodes' States at the end of the run.
             compare_every: Duration::from_secs(24 * 3600),
             // Make the run independent of the host's real disk.
             disk: crate::DiskSettings {
@@ -293,7 +295,7 @@ impl SimCluster {
         self.crash(id);
     }
 
-    /// Sets whether `start` leaves this node down.
+    /// Sets whether this node must stay down. While `is_away` is true, `start` does nothing for the node.
     pub fn keep_away(&self, id: u64, is_away: bool) {
         if let Some(node) = self.0.nodes.lock().get_mut(&id) {
             node.is_away = is_away;
@@ -315,7 +317,8 @@ impl SimCluster {
         self.0.locked.store(false, Ordering::Relaxed);
     }
 
-    /// Marks a node as being removed, if at least `least` others remain. Returns whether it did.
+    /// Marks a node as being removed, provided that `least` or more other nodes remain. Returns whether the node was
+    /// marked.
     pub fn may_remove(&self, id: u64, least: usize) -> bool {
         let mut nodes = self.0.nodes.lock();
         let left = nodes.values().filter(|node| !node.is_gone && !node.is_being_removed).count();
@@ -328,7 +331,7 @@ impl SimCluster {
         }
     }
 
-    /// Reserves a slot for a new node, unless the cluster would then exceed `most` nodes. Returns whether it did.
+    /// Reserves a slot for a new node, unless the cluster would then exceed `most` nodes. Returns true on success.
     pub fn may_join(&self, most: usize) -> bool {
         let coming = self.0.coming.fetch_add(1, Ordering::Relaxed) as usize;
         let has_capacity = self.nodes().len() + coming < most;
@@ -373,10 +376,11 @@ fn owner(node: u64, life: u64) -> TaskOwner {
     TaskOwner { node, life, is_disk: false }
 }
 
-/// Reports to the oracle the terms in which a node leads, and checks that its State never goes back.
+/// Watches a node. Reports each term in which the node leads to the oracle, and checks that the node's State never
+/// moves backwards.
 async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     let mut leadership = consensus.leadership();
-    // Unlike `leadership`, the metrics change with each entry.
+    // Also watch the metrics, so that the loop wakes for each log entry. `leadership` does not change that often.
     let mut metrics = consensus.raft().metrics();
     let (mut index, mut revision, mut clock) = (0, Revision(0), reeve_domain::Stamp(0));
     loop {
@@ -404,7 +408,7 @@ async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     }
 }
 
-/// Passes what a node applies to the oracle and to its simulated archive.
+/// Notifies the oracle and the node's simulated archive whenever a node applies entries or installs a snapshot.
 struct OracleSink {
     node: u64,
     oracle: Oracle,
@@ -458,7 +462,7 @@ struct MemoryDialer {
 
 impl Dialer for MemoryDialer {
     fn channel(&self, _: u64, address: &str) -> Channel {
-        // Never dialled, because `line` takes precedence.
+        // Nothing connects through this channel, because the node uses the in-memory channel from `line` instead.
         tonic::transport::Endpoint::from_shared(format!("http://{address}"))
             .expect("an address")
             .connect_lazy()

@@ -1,4 +1,4 @@
-//! The faults that a run injects. Each seed uses only a few kinds, so that any two of them coincide more often.
+//! The faults that a run injects. Each run uses only a few kinds of fault, so that the chosen kinds overlap more often.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,7 +103,7 @@ impl ActiveFaults {
     }
 }
 
-/// Injects random faults for a while. The caller must heal whatever they leave behind.
+/// Injects random faults for a while. Some faults have lasting effects, so the caller must heal the cluster afterwards.
 pub async fn storm(world: &SimCluster, kinds: &[Fault], long: Duration) -> ActiveFaults {
     let under_way = ActiveFaults::default();
     let end = super::environment::runtime::time::now() + long;
@@ -250,7 +250,8 @@ async fn play(world: SimCluster, kind: Fault) {
         ClockFarAhead => {
             let Some(core) = here() else { return };
             let mut skew = core.skew_ms.lock();
-            // Skew at most one clock this far. If two of three were skewed, the median would be too.
+            // Set at most one clock a year ahead. The leader uses the median of the nodes' clocks, and two wrong
+            // clocks out of three would make the median wrong.
             let is_first = skew.values().all(|off| *off < YEAR_MS);
             let Some(node) = leader.filter(|_| is_first && world.size().nodes > 2) else {
                 return;
@@ -292,8 +293,8 @@ async fn crash(world: &SimCluster, nodes: Vec<u64>, long: Duration) {
     }
 }
 
-/// Kills the leader during a removal. The removed node still has its vote, and may be the only one that received the
-/// leader's last entries.
+/// Kills the leader while another node is being removed. That node is still a Raft voter, and it may be the only
+/// follower that received the leader's last entries.
 async fn crash_in_removal(world: &SimCluster) {
     if world.nodes().len() == membership::NODES_MIN {
         membership::join(world).await;

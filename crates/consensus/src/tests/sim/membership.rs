@@ -1,4 +1,4 @@
-//! Bootstraps a simulated cluster, and adds and removes nodes, with the real commands.
+//! Uses the real commands to bootstrap a simulated cluster, and to add and remove nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +21,11 @@ use crate::{Committed, Consensus};
 const NODES_MAX: usize = 6;
 pub const NODES_MIN: usize = 3;
 const FOUNDING: Duration = Duration::from_secs(60);
-/// The time within which the remaining nodes must take over. Concurrent faults end sooner than this.
+/// The time within which the remaining nodes must take over from a dead leader. It is long enough for any concurrent
+/// fault to end first.
 const TAKING_OVER: Duration = Duration::from_secs(200);
 
-/// Bootstraps the first node and joins the other initial nodes. Returns false if that fails.
+/// Bootstraps the cluster on the first node, and then adds the other initial nodes. Returns false on failure.
 pub async fn found(world: &SimCluster) -> bool {
     world.start(1).await;
     let founded = world
@@ -44,7 +45,7 @@ pub async fn found(world: &SimCluster) -> bool {
     world.until(FOUNDING, || is_settled(world, all)).await
 }
 
-/// Whether every running node sees `all` voters, no learners and no joint configuration.
+/// Whether every running node sees a membership with exactly `all` voters, no learners and no joint configuration.
 pub fn is_settled(world: &SimCluster, all: usize) -> bool {
     world.running().iter().all(|id| {
         world.consensus(*id).is_some_and(|consensus| {
@@ -55,7 +56,7 @@ pub fn is_settled(world: &SimCluster, all: usize) -> bool {
     })
 }
 
-/// Adds a new node to State, and starts it.
+/// Adds a new node to State, and starts the node.
 pub async fn join(world: &SimCluster) {
     if !world.may_join(NODES_MAX) {
         return;
@@ -99,7 +100,7 @@ pub async fn join(world: &SimCluster) {
             tell(format!("node {node} was added"));
             world.start(node).await;
         }
-        // A clock that jumped may have let the token expire.
+        // The join token may have expired because a clock jumped forward.
         other => tell(format!("the join failed: {other:?}")),
     }
 }
@@ -125,7 +126,7 @@ pub async fn enter_joint(world: &SimCluster) {
     world.at(leader, write).await;
 }
 
-/// Removes a node from State, and stops it a while later, once the others no longer need its vote.
+/// Removes a node from State. Stops the node a while later, once the other nodes no longer need its vote.
 pub async fn remove(world: &SimCluster, node: Option<u64>) {
     let Some(node) = node.filter(|_| !world.is_roll_locked()) else {
         return;
@@ -137,8 +138,9 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     }
 }
 
-/// Whether the other nodes form a quorum without `node`. Raft's membership decides this, not State: a node that State
-/// no longer lists may still be one of two voters. The leader's view is used, or else that of all running nodes.
+/// Whether the other nodes form a quorum without `node`. This reads Raft's membership, because a node that was removed
+/// from State may still be one of only two Raft voters. The leader's copy of the membership decides. If there is no
+/// leader, the copies on all running nodes must show such a quorum.
 fn is_spare(world: &SimCluster, node: u64) -> bool {
     let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != node).collect();
     let can_do_without = |consensus: Consensus| {
@@ -154,7 +156,7 @@ fn is_spare(world: &SimCluster, node: u64) -> bool {
     }
 }
 
-/// Removes a node from State. Returns false if it must stay, or if the outcome is unknown.
+/// Removes a node from State. Returns false if `may_remove` refuses the removal, or if the outcome is unknown.
 pub async fn remove_node(world: &SimCluster, node: u64) -> bool {
     if !world.may_remove(node, NODES_MIN) {
         return false;
@@ -184,7 +186,7 @@ pub async fn must_let_go(world: &SimCluster, gone: u64, dead: u64) {
     }
 }
 
-/// Retries a command until its outcome is known. `None` on a timeout, or once the run has failed.
+/// Retries a command until its outcome is known. Returns `None` on a timeout, or once the run has failed.
 async fn surely(world: &SimCluster, command: Command, request: &str) -> Option<Committed> {
     let end = now() + Duration::from_secs(120);
     while now() < end && world.oracle().wrong().is_none() {

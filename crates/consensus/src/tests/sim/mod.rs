@@ -7,8 +7,10 @@
 //!          ├─ network + transport: delay, loss, duplicates, cuts      │
 //!          └─ disk: a crash loses what was not flushed              history: the events, fixed by the seed
 //! ```
-//! It runs the production `Consensus` with its loops, peer service and snapshots, except for the log's file, TLS and
-//! sockets. `SIM_SEED=7 SIM_SEEDS=1` repeats one seed; `make sim SEEDS=5000 SEED=1` runs many.
+//! The simulation runs the production `Consensus`, including its loops, peer service and snapshots. It does not use
+//! the real log files, TLS or sockets.
+//!
+//! To repeat one seed, set `SIM_SEED=7 SIM_SEEDS=1`. To run many seeds, use `make sim SEEDS=5000 SEED=1`.
 
 mod client;
 mod cluster;

@@ -15,7 +15,8 @@ use super::environment::executor::now_ns;
 use super::history::tell;
 use crate::Committed;
 
-/// Checks the observations that the nodes, the clients and the final verification report.
+/// Checks observations against the invariants. The observations come from the nodes, from the clients, and from the
+/// verification at the end of a run.
 #[derive(Clone, Default)]
 pub struct Oracle(Arc<Mutex<Observations>>);
 
@@ -23,13 +24,14 @@ pub struct Oracle(Arc<Mutex<Observations>>);
 struct Observations {
     /// The first violation found.
     wrong: Option<String>,
-    /// For each (term, node) that led, the node's `life` (its number of starts) at the time. A restarted leader must
-    /// not resume leading in its old term.
+    /// Maps each leader's (term, node) to its `life`, the number of times that the node had started by then. This
+    /// detects a leader that restarts and then wrongly resumes leading in its old term.
     leaders: BTreeMap<(u64, u64), u64>,
     applied: BTreeMap<u64, Arc<Applied>>,
-    /// The highest revision that any client had seen over time, as (time in ns, revision).
+    /// A timeline of (time in ns, revision). Each pair gives the highest revision that any client had seen by that
+    /// time.
     acked_revisions: Vec<(u64, u64)>,
-    /// The acknowledged regions, each with its revision.
+    /// The regions whose creation was acknowledged to a client, each with the revision of that write.
     acked: BTreeMap<Name, u64>,
     answers: BTreeMap<String, Committed>,
 }
@@ -54,18 +56,20 @@ impl Oracle {
         self.0.lock().acked_revisions.push((now_ns(), revision.max(floor)));
     }
 
-    /// Records that a node leads, after its `life`-th start. Two nodes may lead one after the other in the same term,
-    /// because openraft holds an election for each pair of (term, node), not for each term.
+    /// Records that a node is the leader in `term`. `life` is the number of times that the node has started.
+    ///
+    /// Two nodes may lead one after the other in the same term. Unlike standard Raft, openraft identifies a leader by
+    /// the pair (term, node), not by the term alone.
     pub fn leads(&self, term: u64, leader: u64, life: u64) {
         let known = *self.0.lock().leaders.entry((term, leader)).or_insert(life);
         if known != life {
             self.fail(format!(
-                "node {leader} was elected twice in term {term}: after its starts {known} and {life}"
+                "node {leader} led twice in term {term}: after start number {known} and after start number {life}"
             ));
         }
     }
 
-    /// A node applied a command.
+    /// Records that a node applied a command, and checks that all nodes apply the same change at each revision.
     pub fn applied(&self, node: u64, applied: &Arc<Applied>) {
         if applied.record.is_none() {
             return;
@@ -145,7 +149,8 @@ impl Oracle {
         self.holds(node, state);
     }
 
-    /// Checks that a State has every write acknowledged up to its revision, and no later one.
+    /// Checks a State against the acknowledged writes. The State must contain every such write up to its own revision,
+    /// and must not contain any write with a later revision.
     pub fn holds(&self, node: u64, state: &State) {
         let (wrong, is_known) = {
             let book = self.0.lock();

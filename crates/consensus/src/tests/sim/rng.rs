@@ -1,4 +1,4 @@
-//! The seeded random number generator behind all randomness in a simulation.
+//! The seeded random number generator that supplies all randomness in a simulation.
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ impl SimRng {
         range.start + self.next() % (range.end - range.start).max(1)
     }
 
-    /// True with the given probability.
+    /// Returns true with the given probability.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.next() % 100 < percent
     }

@@ -21,17 +21,18 @@ const HEALING: Duration = Duration::from_secs(150);
 const SERVING: Duration = Duration::from_secs(10);
 /// The timeout of a read at one node.
 const ANSWERING: Duration = Duration::from_secs(2);
-/// One run uses fewer kinds of faults than this. With few kinds, rare combinations occur more often.
+/// The exclusive upper limit on the kinds of fault in one run. The fewer kinds a run uses, the more often those kinds
+/// overlap.
 const KINDS_MAX: u64 = 9;
 
-/// An optional bug, injected into all nodes or into the given one.
+/// An optional bug to inject, and the node that gets the bug. If no node is given, all nodes get the bug.
 pub type InjectedBug = Option<(Mutant, Option<u64>)>;
 
 /// The result of a run.
 #[derive(Debug)]
 pub struct RunReport {
     pub wrong: Option<String>,
-    /// Always the same for the same seed.
+    /// A hash of the run. The same seed always gives the same hash.
     pub hash: u64,
     pub history: History,
     pub acknowledged: usize,
@@ -47,7 +48,8 @@ pub fn play(seed: u64, planted: InjectedBug, faults: &[Fault]) -> RunReport {
     })
 }
 
-/// Runs a scenario in a new simulated cluster. `size` is called inside the simulation, so it may be random.
+/// Runs a scenario in a new simulated cluster. `size` is called inside the simulation, so it can use the simulation's
+/// random number generator.
 pub fn scene<F>(
     seed: u64,
     planted: InjectedBug,
@@ -114,7 +116,7 @@ async fn whole(world: &SimCluster, kinds: &[Fault]) {
     }
     let long = Duration::from_millis(drawn(2_000..6_000));
     let under_way = storm(world, kinds, long).await;
-    // Faults end by themselves. Those that wait for a response end once the cluster is healed.
+    // Each fault ends by itself. But a fault that waits for a node's response may end only after `heal`.
     sleep(Duration::from_millis(drawn(0..2_000))).await;
     heal(world).await;
     if !world.until(2 * HEALING, || under_way.is_over()).await {
@@ -175,7 +177,8 @@ async fn serves(world: &SimCluster) {
     }
 }
 
-/// Requires that the membership settles, and that all nodes have the same State with every acknowledged write.
+/// Requires that the membership settles, that all nodes reach the same State, and that this State contains every
+/// acknowledged write.
 async fn verify(world: &SimCluster) {
     // A join that began during the faults may complete only now.
     let settled = world
@@ -229,7 +232,7 @@ async fn verify(world: &SimCluster) {
     tell(format!("all States have the hash {}", states.first().map(|s| s.2.clone()).unwrap_or_default()));
 }
 
-/// How each node sees the group.
+/// Describes each running node's view of the Raft group, for a failure message.
 fn status_report(world: &SimCluster) -> String {
     let groups: Vec<_> = world
         .running()

@@ -1,4 +1,5 @@
-//! Bit flips in consensus files: each is harmless, or is reported with its file and position.
+//! Tests that flip bits in consensus files. Each flip must either be harmless, or be reported with its file and
+//! position.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use crate::snapshot::SnapshotStore;
 use crate::state_machine::divergence::{self, DataDirFault};
 use crate::types::{Entry, log_id};
 
-/// Small enough that a short log is several files.
+/// The size of a log file. It is so small that even a short log spans several files.
 const CHUNK_BYTES: usize = 700;
 
 fn sealer() -> EnvelopeKey {
@@ -71,7 +72,8 @@ async fn each_byte_flipped_in_a_log_file_is_reported_with_its_position() {
             let odd = copy(folder.path());
             flip(&odd.path().join(name), at, at % 8);
             match read(odd.path()).await {
-                // A flip is harmless only in a new file that holds nothing but a copy of the previous file's state.
+                // Each log file starts with a copy of the log's state at the end of the previous file. A flip is
+                // harmless only in a new file that holds nothing but this copy.
                 Ok(read) => assert!(read == whole, "{} byte {at}: corrupt data was accepted", name.display()),
                 Err(error) => {
                     let message = error.to_string();
@@ -117,7 +119,7 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
     }
 }
 
-/// A record can have a valid checksum and still fail to decrypt.
+/// Checking checksums is not enough, because a record can have a valid checksum and still fail to decrypt.
 #[tokio::test]
 async fn a_scrub_decrypts_every_entry() {
     let folder = tempfile::tempdir().unwrap();
@@ -133,7 +135,8 @@ async fn a_scrub_decrypts_every_entry() {
     assert_eq!(ended.unwrap_err().to_string(), "enough");
 }
 
-/// A purged log file is first unlinked and then shrunk.
+/// A purge first unlinks a log file and then shrinks it. A scrub that already has the file open therefore sees a
+/// truncated file.
 #[tokio::test]
 async fn a_file_purged_during_a_scrub_is_not_reported_as_damaged() {
     let folder = tempfile::tempdir().unwrap();
@@ -152,8 +155,8 @@ async fn a_file_purged_during_a_scrub_is_not_reported_as_damaged() {
     assert_eq!(locations.len(), 1, "{locations:?}");
 }
 
-/// Without a watermark, a flip in the last record's length looks like a write torn by a crash. Only that record is
-/// lost.
+/// This test saves no durable watermark, so nothing records where the log should end. A flip in the last record's
+/// length then looks like a write that a crash cut short. Only that record is lost.
 #[tokio::test]
 async fn a_flip_that_looks_like_a_torn_write_loses_only_the_last_record() {
     let folder = tempfile::tempdir().unwrap();
@@ -239,7 +242,7 @@ fn each_bit_flipped_in_a_small_file_is_harmless_or_reported() {
 }
 
 #[test]
-fn each_byte_flipped_in_a_snapshot_makes_a_scrub_locate_it_and_set_the_file_aside() {
+fn a_scrub_locates_a_flip_in_any_byte_of_a_snapshot_and_sets_the_file_aside() {
     let folder = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(folder.path().to_owned(), "test", sealer()).unwrap();
     snapshot_at(&open(), 10);

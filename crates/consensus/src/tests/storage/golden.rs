@@ -30,7 +30,7 @@ use crate::snapshot::SnapshotStore;
 use crate::tests::cluster::name;
 use crate::types::{C, Committed, Entry, Payload, SnapshotMeta, StoredMembership, Vote, log_id};
 
-/// The State that the domain's own golden file holds.
+/// An encoded State, taken from a golden file of the domain crate.
 const STATE: &str = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");
 
 fn state() -> State {
@@ -128,7 +128,7 @@ async fn a_data_folder_is_read_as_it_was_written() {
     if gold::updates() && !folder().exists() {
         write(&folder()).await;
     }
-    // Opening writes to the directory, so open a copy.
+    // Opening the log modifies the directory, so open a copy.
     let here = tempfile::tempdir().unwrap();
     copy(&folder(), here.path());
     let mut log = open(here.path());
@@ -144,7 +144,8 @@ async fn a_data_folder_is_read_as_it_was_written() {
     write(fresh.path()).await;
     let mark = |folder: &Path| fs::read_to_string(folder.join("durable.json")).unwrap();
     assert_eq!(mark(fresh.path()), mark(&folder()), "the watermark's format has changed");
-    // Compare the plaintext, because each encryption has its own nonce and tests use smaller blocks.
+    // Compare the decrypted contents. The files themselves differ, because each encryption has its own nonce, and
+    // because test builds write smaller blocks.
     let blocks = |folder: &Path| {
         let store = SnapshotStore::open(folder.join("snapshots"), "hospital", sealer()).unwrap();
         let (_, file) = store.newest().unwrap().unwrap();

@@ -1,4 +1,5 @@
-//! Data from a later release is never applied. The node stops, with a message that identifies the data.
+//! Tests that a node never applies data from a later release. Instead, the node stops with a message that identifies
+//! the data.
 
 use std::sync::Arc;
 
@@ -105,7 +106,7 @@ async fn an_unknown_entry_is_reported_and_never_skipped() {
 }
 
 #[tokio::test]
-async fn a_raise_to_an_unsupported_cluster_version_stops_the_node() {
+async fn raising_the_cluster_to_an_unsupported_version_stops_the_node() {
     let to = Versions::KNOWN.max + 1;
     let folder = tempfile::tempdir().unwrap();
     let state = founded(Versions::KNOWN.min);
@@ -135,7 +136,7 @@ fn at(index: u64) -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(log_id(1, 1, index)), ..Default::default() }
 }
 
-/// The bytes of a State with one more field.
+/// Encodes a State with an extra field that this release does not know.
 fn with_a_later_field(state: &State) -> Vec<u8> {
     let mut bytes = reeve_codec::state::encode(state).unwrap();
     // A MessagePack map of more than fifteen pairs starts with a type byte and a two-byte count of the pairs.

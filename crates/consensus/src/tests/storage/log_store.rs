@@ -236,7 +236,7 @@ async fn a_command_of_a_later_format_stops_the_node() {
 }
 
 #[tokio::test]
-async fn a_torn_tail_is_truncated_and_damage_before_an_intact_record_is_refused() {
+async fn a_torn_tail_is_truncated_but_a_log_damaged_in_the_middle_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);
@@ -271,7 +271,7 @@ async fn a_torn_tail_is_truncated_and_damage_before_an_intact_record_is_refused(
     assert_eq!(damaged, 8, "too few corruptions looked like a torn tail");
 }
 
-/// Whether the first record that cannot be read looks as if it were cut off.
+/// Whether the first unreadable record seems to run past the end of the file, as a torn write does.
 fn raft_log_would_cut(bytes: &[u8]) -> bool {
     use raft_log::codeq::Decode;
     let mut rest = bytes;

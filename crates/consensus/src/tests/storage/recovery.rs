@@ -1,4 +1,5 @@
-//! Recovery uses every entry in a surviving node's log, whether or not it is known to be committed.
+//! Tests of disaster recovery from one surviving node. Recovery uses every entry in that node's log, even entries that
+//! are not known to be committed.
 
 use std::ops::RangeInclusive;
 
@@ -109,9 +110,10 @@ async fn recovery_applies_uncommitted_entries() {
     assert!(refused.contains("is not a node's data folder"), "{refused}");
 }
 
-/// No node may run on a log that has lost entries, but recovery accepts it, since it may be the only copy left.
+/// A node refuses to start on a log that has lost entries. Recovery accepts such a log, since it may be the only copy
+/// left.
 #[tokio::test]
-async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_reported() {
+async fn recovery_reports_the_missing_range_of_a_log_that_ends_before_its_watermark() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
@@ -130,7 +132,7 @@ async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_repo
     let wal = folder.path().join("wal");
     std::fs::remove_dir_all(&wal).unwrap();
     std::fs::rename(older.path(), &wal).unwrap();
-    let refused = open().err().expect("a node could start on this log").to_string();
+    let refused = open().err().expect("the log was opened, but should have been refused").to_string();
     assert!(refused.contains("cluster recover"), "{refused}");
     let (state, missing) = read();
     assert_eq!(state.regions.len(), 10);
@@ -146,8 +148,8 @@ async fn a_log_that_ends_before_its_watermark_is_read_and_the_missing_range_repo
     assert_eq!(read().1, None);
 }
 
-/// With a damaged watermark it is unknown whether entries are missing. Recovery accepts the log anyway, since it may be
-/// the only copy left.
+/// If the watermark is damaged, recovery cannot tell whether entries are missing. It accepts the log anyway, since the
+/// log may be the only copy left.
 #[tokio::test]
 async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();
@@ -162,14 +164,14 @@ async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
     let damaged = std::fs::read_to_string(&mark).unwrap().replace("\"index\":10", "\"index\":90");
     std::fs::write(&mark, damaged).unwrap();
 
-    let refused = open().err().expect("a node could start on this log").to_string();
+    let refused = open().err().expect("the log was opened, but should have been refused").to_string();
     assert!(refused.contains("durable.json is damaged"), "{refused}");
     let (state, missing) = read_survivor(folder.path(), "test", sealer.clone(), |_| Ok(())).unwrap();
     assert_eq!(state.regions.len(), 10);
     assert_eq!(missing, Some(MissingEntries { from: 11, to: None }));
 }
 
-/// A rolled-back log may end with entries that were truncated later.
+/// A log that was rolled back to an older copy may end with entries that the node truncated after the copy was made.
 #[tokio::test]
 async fn entries_that_a_later_leader_overwrote_are_not_recovered() {
     let folder = tempfile::tempdir().unwrap();
@@ -231,7 +233,8 @@ async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     assert_eq!(missing, lacks(from..=200));
 }
 
-/// If every node's directory was rolled back, all nodes stop, so recovery has only rolled-back directories to use.
+/// A node stops if its directory was rolled back. If this happens to every node, recovery has no choice but to use a
+/// rolled-back directory.
 #[test]
 fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     let folder = tempfile::tempdir().unwrap();

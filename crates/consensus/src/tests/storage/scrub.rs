@@ -1,4 +1,5 @@
-//! A running node scrubs its files. It keeps running if it finds damage, and a scrub never delays shutdown.
+//! Tests of the scrub, in which a running node checks its own files for damage. The node keeps running if it finds
+//! damage, and a scrub never delays shutdown.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use crate::tests::cluster::{BlockingSink, Cluster};
 
-/// A node's snapshot files, oldest first. Drafts and the kept copies of damaged files are left out.
+/// A node's snapshot files, oldest first. The list omits unfinished snapshots and the `.damaged` copies.
 fn snapshots(cluster: &Cluster, id: u64) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(cluster.folder(id).join("snapshots")).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -46,7 +47,7 @@ async fn a_damaged_snapshot_stays_until_it_is_replaced() {
     scrub.await.unwrap().unwrap();
 
     let aside = damaged.with_extension("damaged");
-    assert_eq!(std::fs::read(&aside).unwrap(), bytes, "it is kept as evidence");
+    assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the damaged file is kept as evidence");
     let newest = snapshots(&cluster, 1).pop().unwrap();
     assert!(newest >= damaged && std::fs::read(&newest).unwrap() != bytes);
     let node = &cluster.nodes[&1].consensus;
@@ -58,7 +59,7 @@ async fn a_damaged_snapshot_stays_until_it_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scrub_does_not_delay_shutdown() {
     let mut cluster = with_a_snapshot(Arc::default()).await;
-    // At a byte a second these take hours.
+    // Both scrubs are limited to one byte per second, so they would take hours to finish.
     let (log, files) = (cluster.nodes[&1].consensus.clone(), cluster.nodes[&1].consensus.clone());
     let scrubs = [
         tokio::spawn(async move { log.check_log(1).await }),

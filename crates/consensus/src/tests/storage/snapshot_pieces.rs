@@ -1,4 +1,4 @@
-//! Snapshots that store State in pieces: their golden bytes, and the errors for malformed ones.
+//! Tests of snapshots that store State in pieces. They check the golden bytes, and the errors for malformed snapshots.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
@@ -82,9 +82,10 @@ fn a_state_without_a_cluster_version_is_not_split_into_pieces() {
     assert_eq!(load(&written(&state)).unwrap(), state);
 }
 
-/// This is how an older release distinguishes a later format from damage.
+/// An older release cannot decode pieces, but it can still read the cluster version. The version lets that release
+/// distinguish a later format from a damaged snapshot.
 #[test]
-fn a_decoder_without_pieces_fails_but_can_read_the_version() {
+fn a_decoder_that_does_not_know_pieces_fails_but_can_read_the_version() {
     let bytes = written(&busy());
     let error = reeve_codec::state::decode(&bytes).unwrap_err();
     assert!(error.to_string().contains("unknown field `pieces`"), "{error}");
@@ -95,7 +96,7 @@ fn a_decoder_without_pieces_fails_but_can_read_the_version() {
 #[test]
 fn pieces_from_a_later_release_are_reported_as_unsupported_not_damaged() {
     let bytes = written(&busy());
-    // A head that is directly followed by the last piece.
+    // Builds a payload that has only the header and the `End` piece.
     let head = |version: u8| [b"\x82\xa6pieces\x01\xa7cluster\x81\xa7version", &[version][..], END].concat();
     assert_eq!(load(&head(8)).unwrap_err().kind(), ErrorKind::InvalidData);
     let cases = [

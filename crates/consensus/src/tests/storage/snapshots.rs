@@ -94,7 +94,7 @@ async fn a_damaged_snapshot_does_not_stop_the_node() {
         assert_eq!(odd.meta.last_log_id.is_none(), is_seen_at_once, "byte {damage}");
         assert!(store.blocks(&odd.snapshot).is_err(), "a damaged snapshot would be sent");
         let nothing = machine.get_current_snapshot().await.unwrap().unwrap();
-        assert_eq!(nothing.meta.last_log_id, None, "it is known to be damaged");
+        assert_eq!(nothing.meta.last_log_id, None, "the store remembers that the snapshot is damaged");
         let aside = newest.with_extension("damaged");
         assert_eq!(std::fs::read(&aside).unwrap(), bytes, "the evidence is kept");
 
@@ -123,7 +123,8 @@ async fn a_damaged_snapshot_does_not_stop_the_node() {
     assert_eq!(sent.meta.last_log_id, Some(log_id(1, 1, 20)));
 }
 
-/// A damaged snapshot stays until the next one is written, and does not count towards the two that are kept.
+/// A damaged snapshot stays until the next snapshot is written. The store keeps the two newest snapshots, and a
+/// damaged snapshot does not count as one of the two.
 #[test]
 fn a_damaged_snapshot_is_removed_when_the_next_is_written() {
     let folder = tempfile::tempdir().unwrap();
@@ -156,7 +157,7 @@ fn only_the_newest_damaged_snapshots_are_kept() {
     kept.sort();
     let name = |index| format!("snapshot-{index:020}.damaged");
     assert_eq!(kept, [name(4), name(5)]);
-    // A new file under a damaged snapshot's name is not removed.
+    // If a new snapshot has the same name as a damaged snapshot, `let_go` does not remove the new file.
     let path = snapshot_at(&store, 5);
     store.let_go(&path).unwrap();
     assert!(path.exists());
@@ -181,7 +182,7 @@ fn two_snapshots_are_kept_and_drafts_are_ignored() {
     assert_eq!(store().newest().unwrap().unwrap().0.last_log_id, Some(log_id(1, 1, 4)));
 }
 
-/// The log's flushes wait while the file system frees blocks, so a large file is freed in small steps.
+/// While the file system frees blocks, the Raft log cannot flush. So the store frees a large file in small steps.
 #[test]
 fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     let folder = tempfile::tempdir().unwrap();
@@ -197,7 +198,7 @@ fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     reader.read_to_end(&mut plain).unwrap();
     assert!(plain.len() > LARGE, "an open reader still gets the whole snapshot");
     drop(reader);
-    assert!(goes_piece_by_piece(&left), "the file is freed after its last reader");
+    assert!(goes_piece_by_piece(&left), "the file is freed after its last reader is dropped");
 
     // An abandoned draft is freed gradually too.
     let mut half = store.writer(&SnapshotMeta::default()).unwrap();
@@ -221,9 +222,10 @@ fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
 }
 
-/// Old files are reused because a growing file causes metadata updates, which delay the log's flushes.
+/// The store reuses old snapshot files. A new file would have to grow, and the resulting metadata updates would delay
+/// flushes of the Raft log.
 #[test]
-fn the_next_snapshot_overwrites_an_old_file_without_other_links() {
+fn the_next_snapshot_reuses_an_old_file_unless_the_file_has_other_hard_links() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let inode = |path: &Path| std::fs::metadata(path).unwrap().ino();
@@ -243,7 +245,7 @@ fn the_next_snapshot_overwrites_an_old_file_without_other_links() {
     assert!(std::fs::read(&copy).unwrap() == bytes, "a hard-linked copy was overwritten");
 }
 
-/// Too large to be freed in one step.
+/// A snapshot of this size is too large to be freed in one step.
 const LARGE: usize = 3 << 20;
 
 fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
@@ -253,7 +255,8 @@ fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
     store.write(&meta, &state, || Ok(())).unwrap()
 }
 
-/// Whether an unlinked file shrinks. A file that is only unlinked keeps its length for an open handle.
+/// Waits for an unlinked file to shrink, and returns whether it did. Unlinking alone does not change the length that
+/// an open handle sees, so a shorter file shows that the store has truncated it.
 fn goes_piece_by_piece(file: &File) -> bool {
     let end = Instant::now() + Duration::from_secs(20);
     while file.metadata().unwrap().len() > 1 << 20 && Instant::now() < end {
@@ -299,7 +302,7 @@ pub(crate) fn snapshot_at(snapshots: &SnapshotStore, index: u64) -> PathBuf {
 }
 
 #[test]
-fn an_older_snapshot_replaces_a_damaged_one_if_the_log_covers_the_gap() {
+fn an_older_snapshot_is_used_instead_of_a_damaged_one_if_the_log_covers_the_gap() {
     let folder = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
     let snapshots = open();

@@ -133,8 +133,9 @@ impl Change for RevokeToken {
     }
 }
 
-/// The named token's expiry, or empty if there is no such token. Tokens have no id, so the form uses the expiry to
-/// detect that the token was replaced by another of the same name.
+/// Returns the expiry time of the API token that the path names, or an empty string if there is no such token. API
+/// tokens have no id, so the form uses the expiry time to detect that a new token with the same name has replaced the
+/// old token.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let listed = paging::all(|page_token| async move {
         let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };

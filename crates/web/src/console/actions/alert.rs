@@ -46,8 +46,9 @@ impl Change for Acknowledge {
             verb,
             back: path(&["alerts"]),
             fields,
-            // An alert keeps its id when it recurs or covers more tenants. Tie the form to those two counts, so that it
-            // cannot acknowledge an occurrence that the user has not seen.
+            // An alert keeps its id when it recurs (`times`) or spreads to more tenants (`count`). The form is
+            // refused if either number has changed, so users cannot acknowledge an occurrence that they have not
+            // seen.
             subject: format!("{}-{}", alert.times, alert.count),
             ..Dialog::default()
         })

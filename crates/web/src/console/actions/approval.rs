@@ -1,4 +1,4 @@
-//! Approves or rejects a request. The review step shows the request's fields.
+//! Approves or rejects a request that is waiting for approval. The review step shows the request's fields.
 
 use reeve_proto::v1;
 use reeve_proto::v1::policy_service_client::PolicyServiceClient;

@@ -41,8 +41,8 @@ impl Change for Switchover {
             back: path(&["groups", &group.name]),
             fields: vec![Field::select("to", label, visit.field("to"), choices), reason_field(visit)],
             name_to_type: Some(group.name),
-            // Tie the form to the current primary. Otherwise resubmitting it after the switchover would switch the
-            // group back.
+            // The form is valid only while this member is the primary. Otherwise, submitting the form again after the
+            // switchover would switch the group back.
             subject: group.primary,
         })
     }

@@ -1,4 +1,4 @@
-//! Starts the maintenance of a tenant, and cancels or retries a run.
+//! Starts a maintenance run for a tenant, such as a vacuum, and cancels or retries such a run.
 
 use reeve_proto::v1;
 use reeve_proto::v1::maintenance::Kind;

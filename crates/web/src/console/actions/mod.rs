@@ -1,5 +1,6 @@
-//! Changes made in the console. Each has the same steps: a form, a dry run that shows the equivalent CLI command, and
-//! the change itself. For a destructive change the user must also type a name.
+//! The changes that a user can make in the console. Every change has the same steps: a form, a dry run that shows the
+//! equivalent CLI command, and the change itself. The user must also confirm a destructive change by typing the name
+//! of the affected object.
 
 mod access;
 mod alert;
@@ -26,14 +27,15 @@ use super::markup::{self, Emphasis, Markup, Tone, join, nothing};
 use super::page::{self, Page};
 use super::visit::Visit;
 
-/// A change and where it is offered.
+/// A change, with its URL path and the permission that it needs.
 pub(super) struct ChangeRoute {
     pub path: &'static str,
     pub needs: Action,
     pub change: &'static dyn Change,
 }
 
-/// Every change. To add one, implement [`Change`], add a row here, and link to its path.
+/// The routes of all changes. To add a change, implement [`Change`], add a row here, and link to the new path from a
+/// page.
 pub(super) fn all() -> Vec<ChangeRoute> {
     let route =
         |path: &'static str, needs: Action, change: &'static dyn Change| ChangeRoute { path, needs, change };
@@ -80,13 +82,13 @@ pub(super) fn all() -> Vec<ChangeRoute> {
 /// One kind of change. Its methods read the form's values from the [`Visit`], which is the current request.
 #[tonic::async_trait]
 pub trait Change: Sync {
-    /// The dialog to show. Changes nothing.
+    /// Builds the dialog to show. This method changes nothing.
     async fn dialog(&self, visit: &Visit) -> Result<Dialog, Status>;
-    /// The dialog to show after the registry has refused the form's etag.
+    /// Builds the dialog to show after the registry has refused the change because the form's etag was out of date.
     async fn dialog_after_conflict(&self, visit: &Visit) -> Result<Dialog, Status> {
         self.dialog(visit).await
     }
-    /// Makes the call, or its dry run.
+    /// Calls the API to make the change. If `attempt.validate_only` is set, the call is only a dry run.
     async fn call(&self, visit: &Visit, attempt: Attempt) -> Result<Outcome, Status>;
 }
 
@@ -99,12 +101,14 @@ pub struct Dialog {
     pub verb: String,
     /// The page that Cancel returns to.
     pub back: String,
-    /// The fields, with the values entered so far. If none is visible, the dry run is shown at once.
+    /// The fields, with the values entered so far. If no field is visible, the console skips the form and shows the
+    /// dry run.
     pub fields: Vec<Field>,
-    /// Set for a destructive change: the name that must be typed.
+    /// The name that the user must type to confirm a destructive change. It is `None` for other changes.
     pub name_to_type: Option<String>,
-    /// Identifies the object that the path currently names, such as the id of the tenant that has a slug. Each form
-    /// carries this value, and is refused if it has changed since. Empty if the path always names the same object.
+    /// Identifies the object that the URL path currently refers to. For example, if the path contains a tenant's slug,
+    /// this is the tenant's id. Each form carries the value in a hidden field. If the value has changed by the time
+    /// the form is submitted, the form is refused. Leave it empty if the path always refers to the same object.
     pub subject: String,
 }
 
@@ -116,21 +120,21 @@ impl Dialog {
 
 #[derive(Debug)]
 pub struct Attempt {
-    /// Stays the same when a form is sent twice, so that the change is made only once.
+    /// This id stays the same when a form is sent twice, so that the change is made only once.
     pub request_id: String,
     pub validate_only: bool,
-    /// [`Dialog::name_to_type`]. Unless this is a dry run, the person has typed it.
+    /// The value of [`Dialog::name_to_type`]. Unless this is a dry run, the user has already typed this name.
     pub confirm: String,
-    /// [`Dialog::subject`]. Pass this id to the API instead of the name in the path, because the name may have been
-    /// reused for another object without this node knowing it yet.
+    /// The value of [`Dialog::subject`]. Pass this id to the API instead of the name in the path. This node's data may
+    /// be stale, so the name may already belong to another object.
     pub subject: String,
 }
 
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// The arguments of the `reeve` command that does the same.
+    /// The arguments of the equivalent `reeve` command.
     pub command: Vec<String>,
-    /// What the dry run found.
+    /// The results of the dry run, as pairs of label and value.
     pub facts: Vec<(String, Markup)>,
     /// The page to show after the change.
     pub next: String,
@@ -182,7 +186,8 @@ pub(super) enum Reply {
     Redirect(String),
 }
 
-/// Shows the form, runs the dry run or makes the change, as the field `step` asks. Only a POST can make the change.
+/// Shows the form, performs the dry run or makes the change, depending on the form field `step`. Only a POST can make
+/// the change.
 pub(super) async fn advance(visit: &Visit, change: &dyn Change, is_post: bool) -> Result<Reply, Status> {
     let dialog = change.dialog(visit).await?;
     let shown = visit.field("subject");
@@ -266,8 +271,11 @@ fn review_page(visit: &Visit, dialog: &Dialog, outcome: Outcome, was_mistyped: b
     page_of(dialog, if was_mistyped { StatusCode::BAD_REQUEST } else { StatusCode::OK }, body)
 }
 
-/// Shows the form again after a failure. After a timeout the change may have been made, so the retry keeps the request
-/// id. After a refusal the retry gets a new id, because the registry would answer the old id with the same refusal.
+/// Shows the confirmation form again after the change has failed.
+///
+/// After a server error such as a timeout, the change may have been made anyway. So the form keeps its request id,
+/// which prevents a retry from making the change twice. After a refusal, the form gets a new id, because the registry
+/// would answer the old id with the same refusal.
 fn retry_page(visit: &Visit, dialog: &Dialog, failed: &Status) -> Reply {
     let status = page::http_status(failed);
     let request_id = match status.is_server_error() {
@@ -304,7 +312,7 @@ mod tests {
 
     use super::*;
 
-    /// Records its calls, and fails the real one with `failure`.
+    /// A change that records its calls. If `failure` is set, every call except a dry run fails with that code.
     struct Recorded {
         calls: Mutex<Vec<Attempt>>,
         failure: Option<tonic::Code>,
@@ -328,7 +336,7 @@ mod tests {
         }
     }
 
-    /// Returns the page, and for each call whether it was a dry run.
+    /// Submits a form. Returns the resulting page, and one flag per call that is true if the call was a dry run.
     async fn send(form: &str, is_post: bool, failure: Option<tonic::Code>) -> (String, Vec<bool>) {
         let change = Recorded { calls: Mutex::default(), failure };
         let form = format!("{form}&subject=t_new");

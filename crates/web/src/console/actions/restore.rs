@@ -1,4 +1,5 @@
-//! Restores a tenant from a backup or to a point in time, in place or into a new tenant, and undoes a restore.
+//! Restores a tenant, or undoes a restore. The source of a restore is a backup or a point in time. The restored data
+//! either replaces the tenant's database or goes into a new tenant.
 
 use reeve_convert::time;
 use reeve_domain::group::external::features::Feature;
@@ -35,8 +36,9 @@ impl Change for Restore {
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;
-        // Offer a point in time if the group supports that, or if there are restorable times anyway. After a move,
-        // those come from the WAL archive of the tenant's former group.
+        // Offer a point-in-time restore if the group supports it, or if the tenant has restorable time ranges. A
+        // tenant that was moved can have such ranges even in a group without that support, because they come from the
+        // WAL archive of its former group.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
         choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
@@ -126,7 +128,8 @@ impl Change for Undo {
         let title = visit.fill("Undo the restore of {}", &[&tenant.slug]);
         Ok(Dialog {
             name_to_type: Some(tenant.slug.clone()),
-            // Tie the form to this database. After another restore or undo, it would bring back a different one.
+            // The form is valid only for this replaced database. Otherwise, submitting the form after another restore
+            // or undo would bring back a different database.
             subject: kept.name.clone(),
             ..about(&tenant, title, effect, visit.t("Undo the restore"))
         })
@@ -137,7 +140,7 @@ impl Change for Undo {
         let command = arguments(&["restore", "undo", &slug], &[("--confirm", &slug)]);
         let request = v1::UndoRestoreRequest {
             request_id: attempt.request_id,
-            // Links to this form name the tenant by its id.
+            // The path holds the tenant's id here, because every link to this form uses the id and not the slug.
             tenant: visit.target().to_owned(),
             confirm: slug,
             validate_only: attempt.validate_only,
@@ -149,7 +152,8 @@ impl Change for Undo {
     }
 }
 
-/// The restore source that the form selects and, for a point in time, that time in RFC 3339.
+/// Reads the restore source from the form. Also returns the value for `--time`, which is an RFC 3339 time or "latest".
+/// That value is empty if the source is a backup.
 fn source(visit: &Visit) -> Result<(Source, String), Status> {
     match (visit.field("backup"), visit.field("time")) {
         ("", "") => Err(Status::invalid_argument(visit.t("Choose a backup, or type a point in time."))),

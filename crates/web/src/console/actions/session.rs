@@ -1,6 +1,6 @@
-//! Cancels the statement of a tenant's database session, or ends the session.
+//! Cancels the running statement in one of a tenant's database sessions, or ends that session.
 //!
-//! The form names the session by its pid and its start time, because PostgreSQL reuses pids.
+//! The form identifies the session by both its pid and its start time, because PostgreSQL reuses pids.
 
 use reeve_convert::time;
 use reeve_proto::v1;
@@ -65,7 +65,8 @@ impl Change for Signal {
 }
 
 impl Signal {
-    /// Fails unless the form identifies one session, and for a cancellation one statement.
+    /// Builds the request from the form. Fails if the form does not identify a session. For a cancellation, the form
+    /// must also identify the statement.
     fn request(self, visit: &Visit, tenant_id: &str) -> Result<v1::CancelSessionRequest, Status> {
         let incomplete = || {
             Status::invalid_argument(
@@ -88,7 +89,7 @@ fn sessions_of(tenant: &str) -> String {
     path(&["tenants", tenant]) + "#sessions"
 }
 
-/// What the session is doing now, or why the request would fail.
+/// Describes the session's current activity for the dry run. Returns an error if the real request would fail.
 fn describe(
     visit: &Visit,
     request: &v1::CancelSessionRequest,
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_session_and_the_statement_that_were_shown_are_confirmed() {
+    fn the_dry_run_accepts_only_the_session_and_statement_that_the_user_saw() {
         let members = [v1::MemberActivity {
             member: "vn-1".to_owned(),
             sessions: vec![v1::DatabaseSession {

@@ -1,4 +1,4 @@
-//! Pauses, resumes and removes a change stream, or has it send a new snapshot.
+//! Pauses, resumes or removes a change stream, or makes the stream send a new snapshot.
 
 use reeve_proto::v1;
 use reeve_proto::v1::cdc_service_client::CdcServiceClient;

@@ -17,7 +17,7 @@ use crate::console::visit::{Visit, change, local, read};
 /// The default of `reeve tenant create --channel`.
 const DEFAULT_CHANNEL: &str = "ehr";
 
-/// A dialog about a tenant. Cancel returns to the tenant's page.
+/// A dialog about a tenant. Its Cancel button returns to the tenant's page.
 pub(super) fn about(tenant: &v1::Tenant, title: String, effect: String, verb: String) -> Dialog {
     Dialog {
         title,
@@ -49,7 +49,7 @@ impl Change for Create {
         let regions = groups::region_choices(visit).await?;
         let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
         let schemas = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await;
-        // If the channels cannot be listed, the form has a text field instead.
+        // If the channels cannot be listed, the form shows a text field for the channel instead of a drop-down list.
         let schemas = schemas.map(|response| response.into_inner().schemas).unwrap_or_default();
         let channels = schemas.into_iter().map(|schema| (schema.name.clone(), schema.name)).collect();
         let classes = vec![

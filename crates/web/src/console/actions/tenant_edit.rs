@@ -70,15 +70,15 @@ impl Change for Edit {
 
 /// Three versions of one form field's text. `typed` is what the user has entered.
 struct Entry {
-    /// What the tenant has now.
+    /// The tenant's current value.
     current: String,
-    /// What the tenant had when the form was opened.
+    /// The tenant's value when the form was opened.
     shown: String,
     typed: String,
 }
 
 impl Entry {
-    /// The display name, the domains and the labels.
+    /// Returns the entries for the display name, the domains and the labels, in that order.
     fn all(visit: &Visit, tenant: &v1::Tenant) -> [Entry; 3] {
         let entry = |name: &str, current: String| {
             let shown = visit.field_or(&format!("shown_{name}"), &current).to_owned();
@@ -96,7 +96,8 @@ impl Entry {
         !filled_lines(&self.typed).eq(filled_lines(&self.shown))
     }
 
-    /// Keeps the user's edit. If the user did not change the field, takes the tenant's current value.
+    /// Updates the entry after an edit conflict. If the user changed the field, it keeps the user's text. Otherwise
+    /// the field gets the tenant's current value.
     fn refreshed(self) -> Entry {
         Entry {
             typed: if self.is_changed() { self.typed } else { self.current.clone() },
@@ -141,7 +142,7 @@ pub(super) fn domain_claims(typed: &str) -> Vec<v1::Claim> {
     typed.replace(',', " ").split_whitespace().map(claim).collect()
 }
 
-/// The fields that the person changed, and their update mask.
+/// Returns a tenant with only the fields that the user changed, and the update mask that lists those fields.
 fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String>), Status> {
     let [name, domains, labels] = Entry::all(visit, current);
     let mut tenant = v1::Tenant { etag: visit.field("etag").to_owned(), ..Default::default() };
@@ -153,7 +154,8 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
     if domains.is_changed() {
         mask.push("claims".to_owned());
         tenant.claims = domain_claims(&domains.typed);
-        // The form does not show header and subject claims, so carry them over unchanged.
+        // The update replaces all claims, but the form does not show claims of the kinds `Header` and `Subject`. Copy
+        // those claims unchanged.
         let is_hidden = |claim: &&v1::Claim| matches!(claim.kind(), Kind::Header | Kind::Subject);
         tenant.claims.extend(current.claims.iter().filter(is_hidden).cloned());
     }
@@ -164,7 +166,8 @@ fn edited(visit: &Visit, current: &v1::Tenant) -> Result<(v1::Tenant, Vec<String
     Ok((tenant, mask))
 }
 
-/// Parses the labels. An unchanged line keeps its original label, even if the label's name has `=` or spaces.
+/// Parses the labels, one `name=value` per line. If a line matches an existing label, that label is reused without
+/// parsing. So an existing label stays intact even if its name contains `=` or spaces.
 fn read_labels(visit: &Visit, typed: &str, current: &v1::Tenant) -> Result<Vec<(String, String)>, Status> {
     let mut labels = Vec::new();
     for line in filled_lines(typed) {

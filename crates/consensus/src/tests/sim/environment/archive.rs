@@ -1,4 +1,4 @@
-//! A simulated archive: either complete, or with a gap that another node can fill.
+//! A simulated archive of a node's applied changes. It is either complete, or has a gap that another node can fill.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl SimArchive {
         kept.last = kept.last.max(revision);
     }
 
-    /// Installing a snapshot skips changes, which leaves a gap.
+    /// Records that the node installed a snapshot. The changes that the snapshot skips become a gap in the archive.
     pub fn installed(&self, revision: Revision) {
         let mut kept = self.0.lock();
         kept.has_hole |= revision > kept.last;
@@ -45,7 +45,7 @@ impl SimArchive {
     }
 }
 
-/// Periodically fills a node's gap if another running node has a complete archive.
+/// Periodically fills the gap in a node's archive, provided that another running node has a complete archive.
 pub async fn keep_whole(world: SimCluster, node: u64) {
     loop {
         sleep(Duration::from_millis(drawn(200..2_500))).await;

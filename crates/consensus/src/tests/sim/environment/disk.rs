@@ -1,10 +1,10 @@
-//! A simulated disk: a log and a vote that lose unflushed writes in a crash.
+//! A simulated disk that holds a node's log and vote. It can lose unflushed writes in a crash.
 //!
 //! ```text
 //! append, vote, truncate ─► visible to reads ─► flush ─► durable
 //! crash ─► keeps what is durable, and a random prefix of the unflushed writes
 //! ```
-//! Like the real log, it runs one flush at a time, and writes that arrive meanwhile go into the next.
+//! Like the real log, the disk runs one flush at a time. A write that arrives during a flush waits for the next flush.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -114,7 +114,8 @@ impl Disk {
         cuts.fold(flushed, u64::min)
     }
 
-    /// Loses some or all unflushed writes. Returns how many were kept, and how many there were.
+    /// Simulates a crash, which keeps only a random prefix of the unflushed writes. Returns the number of writes kept,
+    /// and the total number of unflushed writes.
     pub fn crash(&self) -> (usize, usize) {
         let mut state = self.0.lock();
         state.life = u64::MAX;

@@ -23,7 +23,7 @@ use crate::mutant::simulated::PLANTED;
 use crate::tests::sim::history::History;
 use crate::tests::sim::rng::SimRng;
 
-/// A run that polls this often is assumed to be endless.
+/// A run that reaches this number of polls is assumed to be endless.
 const POLLS_MAX: u64 = 20_000_000;
 
 /// The owner of a task: a node, its disk, or the simulation itself. `life` counts the node's starts.
@@ -71,7 +71,7 @@ struct Inner {
     current: TaskOwner,
     tasks: BTreeMap<u64, Task>,
     timers: BTreeMap<(u64, u64), Waker>,
-    /// The paused nodes, and their tasks that were woken meanwhile.
+    /// `stopped` lists the paused nodes. `held` lists the tasks that were woken while their node was paused.
     stopped: BTreeSet<u64>,
     held: BTreeSet<u64>,
 }
@@ -79,7 +79,7 @@ struct Inner {
 struct Task {
     owner: TaskOwner,
     waker: Waker,
-    /// None while it is being polled.
+    /// `None` while the task is being polled.
     future: Option<BoxFuture<'static, ()>>,
 }
 
@@ -149,7 +149,7 @@ impl Executor {
         let tasks: Vec<Task> = doomed.iter().filter_map(|id| inner.tasks.remove(id)).collect();
         inner.stopped.remove(&node);
         drop(inner);
-        // Drop the tasks outside the lock, because that may wake other tasks.
+        // Drop the tasks outside the lock, because dropping a task may wake other tasks.
         drop(tasks);
     }
 
@@ -165,7 +165,7 @@ impl Executor {
         self.ready.lock().extend(held);
     }
 
-    /// Polls each woken task once. Returns false if there was none.
+    /// Polls each woken task once. Returns false if no task had been woken.
     fn run_next(&self) -> bool {
         let mut batch = std::mem::take(&mut *self.ready.lock());
         batch.sort_unstable();
@@ -212,14 +212,15 @@ impl Executor {
         }
     }
 
-    /// The bug to inject into the current task. A bug without a node applies to all tasks, including `WORLD`'s.
+    /// The bug to inject into the current task. A bug that is not limited to one node applies to all tasks, including
+    /// the tasks that `WORLD` owns.
     fn planted(&self) -> Option<Mutant> {
         let (mutant, node) = self.mutant?;
         let is_here = node.is_none_or(|node| node == self.current().node);
         is_here.then_some(mutant)
     }
 
-    /// Jumps to the next timer; false when there is none.
+    /// Advances the clock to the next timer. Returns false if no timer is set.
     fn jump(&self) -> bool {
         let mut inner = self.inner.lock();
         let Some((at, _)) = inner.timers.first_key_value().map(|(key, _)| *key) else {
@@ -234,7 +235,8 @@ impl Executor {
     }
 }
 
-/// Runs a future and the tasks that it spawns, until the future completes. A panic is returned as its message.
+/// Runs a future and the tasks that it spawns, until the future completes. If a task panics, the panic's message is
+/// returned as the error.
 pub fn run<T: Send + 'static>(
     seed: u64,
     mutant: Option<(Mutant, Option<u64>)>,
@@ -266,7 +268,7 @@ fn run_here<T: Send + 'static>(core: &Arc<Executor>, main: impl Future<Output = 
     }
 }
 
-/// Removes the simulation from this thread when dropped, also after a panic.
+/// A guard that removes the simulation from this thread when the run ends, even if the run panics.
 struct ExecutorGuard(Arc<Executor>);
 
 impl Drop for ExecutorGuard {

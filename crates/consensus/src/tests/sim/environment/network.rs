@@ -34,7 +34,8 @@ struct Links {
     cut: BTreeSet<(u64, u64)>,
     slow_ms: BTreeMap<(u64, u64), u64>,
     lossy_percent: BTreeMap<(u64, u64), u64>,
-    /// Each link's epoch. Streams from an earlier epoch are dead, and neither side is notified.
+    /// Each link's epoch, which `break_streams` increments. A stream that was opened in an earlier epoch is dead, but
+    /// neither end of the stream is notified.
     broken: BTreeMap<(u64, u64), u64>,
     doubles_percent: u64,
 }
@@ -108,13 +109,13 @@ impl Net {
         links.doubles_percent = 0;
     }
 
-    /// Draws whether a message is duplicated.
+    /// Decides at random whether a message is duplicated.
     pub fn doubles(&self) -> bool {
         let percent = self.0.lock().doubles_percent;
         here().is_some_and(|core| core.chance.lock().percent(percent))
     }
 
-    /// Draws the latency of a message that is not lost.
+    /// Picks a random latency for a message that is not lost.
     pub fn delay(&self, from: u64, to: u64) -> Duration {
         let slow = self.0.lock().slow_ms.get(&(from, to)).copied();
         let Some(core) = here() else { return Duration::ZERO };
@@ -171,7 +172,8 @@ impl Net {
         }
     }
 
-    /// The arrival time of a stream message that is sent now. It is never earlier than `before`, its predecessor's.
+    /// The arrival time of a stream message that is sent now. A stream keeps its order, so the result is never earlier
+    /// than `before`, the arrival time of the previous message.
     pub fn arrival(&self, from: u64, to: u64, before: u64) -> u64 {
         let Some(core) = here() else { return 0 };
         let lossy = self.0.lock().lossy_percent.get(&(from, to)).copied();

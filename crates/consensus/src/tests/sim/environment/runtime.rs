@@ -1,4 +1,5 @@
-//! The async runtime that this crate uses in tests: the simulation on this thread if there is one, otherwise tokio.
+//! The async runtime that this crate uses in tests. If a simulation runs on the current thread, calls go to the
+//! simulation. Otherwise they go to tokio.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -146,13 +147,13 @@ where
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     core.spawn(core.current(), async move {
-        // Most tasks are detached.
+        // Most tasks are detached, so the receiver is usually gone.
         let _ = sender.send(future.await);
     });
     Handle::Simulated(receiver)
 }
 
-/// Runs `work` on a blocking thread. A simulation runs it on this thread, after a random delay.
+/// Runs `work` on a blocking thread. In a simulation, `work` runs on the current thread instead, after a random delay.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Handle<T> {
     let Some(core) = here() else {
         return Handle::Real(tokio::task::spawn_blocking(work));
@@ -242,7 +243,7 @@ impl AsyncRuntime for Runtime {
     fn thread_rng() -> Self::ThreadLocalRng {
         let seed = here().map_or_else(rand::random, |core| core.chance.lock().next());
         let drawn = SeededRuntime::scope(seed, async { SeededRuntime::thread_rng() });
-        drawn.now_or_never().expect("drawing a number waits for nothing")
+        drawn.now_or_never().expect("creating the random number generator never waits")
     }
 
     fn new(threads: usize) -> Runtime {
@@ -254,7 +255,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// openraft's instant, on either clock.
+/// The `Instant` type for openraft. It reads the virtual clock in a simulation, and the real clock otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimInstant(tokio::time::Instant);
 

@@ -110,7 +110,7 @@ impl MemoryChannel {
         }
         let calls = life.given_up.clone().drop_guard();
         async move {
-            // Dropping this future cancels the call.
+            // Move the guard into this future, so that dropping the future cancels the call.
             let calls = calls;
             // A call without a response hangs until its caller gives up.
             match answered.await {
@@ -162,7 +162,7 @@ impl MemoryChannel {
         }
     }
 
-    /// Handles a call to a dead node. The caller sometimes gets a reset, and otherwise nothing.
+    /// Handles a call to a dead node. The caller gets either a connection reset or no response at all.
     fn hang_up(&self, answer: oneshot::Sender<Result<Response, StdError>>) {
         let hears = here().is_some_and(|core| core.chance.lock().percent(60));
         if hears && self.net.is_open(self.to, self.from) {
@@ -170,7 +170,7 @@ impl MemoryChannel {
         }
     }
 
-    /// Runs the call on the target node. `None` if the node is down or dies meanwhile.
+    /// Runs the call on the target node. Returns `None` if the node is down, or dies during the call.
     async fn deliver(&self, request: Request) -> Option<(http::response::Parts, VecDeque<Frame<Bytes>>)> {
         let listener = self.net.listener(self.to)?;
         let (sender, receiver) = oneshot::channel();
@@ -286,13 +286,15 @@ struct StreamSender {
 /// The state that both directions of a stream share.
 #[derive(Clone)]
 struct StreamState {
-    /// Cancelled when the caller has dropped the call.
+    /// This token is cancelled when the caller drops the call.
     given_up: CancellationToken,
-    /// If set, a node's death sends no reset, as after a power cut and unlike a killed process.
+    /// If true, the peer gets no reset when a node dies, which simulates a power cut. If false, the peer gets a reset,
+    /// which simulates a killed process.
     ends_in_silence: bool,
 }
 
-/// Creates one direction of a stream. The response direction holds `back`, a guard that cancels the call on drop.
+/// Creates one direction of a stream. Pass `back` only for the response direction. It is a guard that cancels the call
+/// when the response body is dropped.
 fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (StreamSender, Body) {
     let is_back = back.is_some();
     let (from, to) = match is_back {
@@ -316,8 +318,8 @@ fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (S
     (there, Body::new(here))
 }
 
-/// Forwards a body's frames until its node dies or the other side hangs up. As with HTTP/2, the request direction
-/// continues after the caller has dropped the responses, until the caller ends it.
+/// Forwards a body's frames until the sending node dies or the receiver hangs up. As in HTTP/2, dropping the response
+/// stream does not end the request stream. The caller must end the request stream separately.
 async fn pump(mut body: Body, mut there: StreamSender) {
     loop {
         let item = tokio::select! {

@@ -4,10 +4,12 @@
 //! 1. The leader sends an entry to both followers, whose responses are delayed.
 //! 2. From now on the leader's messages are blocked, and a read begins.
 //! 3. The first response arrives and commits the entry. The leader sends an empty append, which never arrives.
-//! 4. The second response arrives. It names the same entry as a response to the empty append would.
+//! 4. The second response arrives. A response to the empty append would acknowledge the same entry, so the two
+//!    cannot be told apart by their content.
 //! ```
-//! If the leader took the second response as the answer to the empty append, it would conclude that it still has a
-//! quorum. This happens in practice when a frozen leader resumes, by which time another leader may have taken over.
+//! If the leader took the second response as the answer to the empty append, it would wrongly conclude that it still
+//! has a quorum. In practice, responses arrive this late when a frozen leader resumes. By then, another leader may
+//! have taken over.
 
 use std::time::Duration;
 
@@ -58,7 +60,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
     }
     sleep(STEP).await;
 
-    let age = world.consensus(id).expect("it runs").staleness();
+    let age = world.consensus(id).expect("the node is running").staleness();
     let unheard = now() - unheard_since;
     let mut wrong = Vec::new();
     if read.await == Ok(true) {
@@ -73,7 +75,7 @@ async fn answers_come_late(world: SimCluster, idle: Duration) {
     }
 }
 
-/// Starts work on a node without waiting for it.
+/// Starts `work` on a node, and returns at once with a receiver for the result.
 fn at<F>(
     world: &SimCluster,
     id: u64,

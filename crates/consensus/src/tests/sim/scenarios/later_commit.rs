@@ -1,4 +1,4 @@
-//! Scenario: a leader sends a follower a commit position whose term is later than the leader's own.
+//! Scenario: a leader sends an append request whose `leader_commit` has a later term than the leader's own term.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const THREE: ClusterSize =
 async fn committed(world: &SimCluster, id: u64) -> LogId {
     let response = world.at(id, |node| async move {
         let response = node.raft().with_raft_state(|state| state.local_committed().copied());
-        response.await.expect("it runs")
+        response.await.expect("the node is running")
     });
     response.await.flatten().expect("an entry")
 }

@@ -1,4 +1,5 @@
-//! Scenario: of five nodes, the leader and one follower are cut off. The follower asks the leader for a read index.
+//! Scenario: the leader and one follower are cut off from the other three nodes. That follower then asks the leader
+//! for a read index.
 
 use std::time::Duration;
 
@@ -29,13 +30,13 @@ async fn a_minority_reads(world: SimCluster) {
         let deadline = now() + Duration::from_millis(300);
         node.read(ReadConsistency::Linearizable, deadline).await.is_ok()
     });
-    if is_served.await.expect("it runs") {
+    if is_served.await.expect("the node is running") {
         world.oracle().fail(SERVED.to_owned());
     }
 }
 
 #[test]
-fn a_leader_and_one_follower_of_five_serve_no_linearizable_read() {
+fn two_nodes_out_of_five_cannot_serve_a_linearizable_read() {
     assert_eq!(scene(1, None, || FIVE, a_minority_reads).wrong, None);
 }
 

@@ -1,4 +1,4 @@
-//! Scripted scenarios that random runs seldom reach.
+//! Scripted scenarios for situations that seldom occur in random runs.
 
 pub(super) mod late_response;
 pub(super) mod later_commit;

@@ -23,17 +23,18 @@ use crate::tests::sim::{client, membership};
 use crate::types::{C, Entry, LogId, Vote, log_id};
 
 const THREE: ClusterSize = ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 0 };
-/// The leader keeps its log, and sends no snapshot by itself.
+/// With this size, the leader keeps its log entries after a snapshot. So a follower gets a snapshot only if the
+/// scenario delivers one.
 const WITH_LOG: ClusterSize = ClusterSize { trailing_entries: 100, ..THREE };
 const STALL: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_millis(90);
 
-/// The leader's vote, and a snapshot of what it has applied.
+/// Returns the leader's vote, and a snapshot of the leader's current State.
 async fn snapshot_of(leader: Consensus) -> (Vote, SnapshotOf<C, SnapshotFile>) {
     leader.snapshot_now().await.expect("the snapshot is triggered");
     sleep(STEP).await;
-    let snapshot = leader.raft().get_snapshot().await.expect("it runs");
-    (leader.vote().await.expect("a vote"), snapshot.expect("it is made"))
+    let snapshot = leader.raft().get_snapshot().await.expect("the node is running");
+    (leader.vote().await.expect("a vote"), snapshot.expect("the snapshot exists"))
 }
 
 async fn write_three(leader: &Consensus) {
@@ -44,7 +45,8 @@ async fn write_three(leader: &Consensus) {
     }
 }
 
-/// Makes a follower miss three entries. Returns its id, the leader's vote, and a snapshot that covers the entries.
+/// Makes a follower miss three entries. Returns the follower's id, the leader's vote, and a snapshot that covers those
+/// entries.
 async fn left_behind(world: &SimCluster) -> (u64, Vote, SnapshotOf<C, SnapshotFile>) {
     assert!(membership::found(world).await, "the cluster is bootstrapped");
     sleep(STEP).await;
@@ -56,13 +58,13 @@ async fn left_behind(world: &SimCluster) -> (u64, Vote, SnapshotOf<C, SnapshotFi
         write_three(&leader).await;
         snapshot_of(leader).await
     });
-    let (vote, mut sent) = made.await.expect("it runs");
+    let (vote, mut sent) = made.await.expect("the node is running");
     // Each node has its own key, so encrypt the snapshot again for the follower.
-    let store = |node| world.consensus(node).expect("it runs").snapshots().clone();
+    let store = |node| world.consensus(node).expect("the node is running").snapshots().clone();
     let (meta, state) = store(id).load(&sent.snapshot).expect("the snapshot is intact");
     let mut writer = store(behind).writer(&meta).expect("a draft");
-    writer.write_state(&state).expect("it is written");
-    sent.snapshot = writer.finish().expect("it is written");
+    writer.write_state(&state).expect("the State is written");
+    sent.snapshot = writer.finish().expect("the snapshot is written");
     (behind, vote, sent)
 }
 
@@ -71,7 +73,8 @@ async fn entries_overtake_a_snapshot(world: SimCluster) {
     let last = snapshot.meta.last_log_id.expect("an entry").index;
     let (inside, disk) = (world.clone(), world.disk(id).expect("a disk"));
     let durable = world.at(id, move |follower| async move {
-        // Start the installation, which finds the entries missing, and leave it suspended.
+        // Start installing the snapshot while the follower still lacks the entries. Poll the future only once, so
+        // that the installation stays suspended while the entries arrive.
         let mut install = pin!(workarounds::install(follower.raft(), vote, snapshot));
         assert!(futures::poll!(&mut install).is_pending());
         sleep(STEP).await;
@@ -80,17 +83,18 @@ async fn entries_overtake_a_snapshot(world: SimCluster) {
         let has_all = || follower.published().applied_index >= last;
         assert!(inside.until(STALL / 2, has_all).await, "the entries arrive");
         assert!(disk.durable_end() < last, "the entries are not flushed yet");
-        install.await.expect("it runs");
+        install.await.expect("the node is running");
         disk.durable_end()
     });
-    let durable = durable.await.expect("it runs");
+    let durable = durable.await.expect("the node is running");
     if durable < last {
         let why = format!("node {id} acknowledged entry {last}, but has flushed only up to {durable}");
         world.oracle().fail(why);
     }
 }
 
-/// Makes a node append a blank entry from the leader with `vote`. Returns whether it succeeded.
+/// Sends a blank entry to `follower` in the name of the leader that holds `vote`. Returns whether the follower
+/// accepted the entry.
 async fn append(follower: &Consensus, vote: Vote, previous: LogId) -> bool {
     let leader = vote.leader_id;
     let request = AppendEntriesRequest {
@@ -106,7 +110,8 @@ async fn append(follower: &Consensus, vote: Vote, previous: LogId) -> bool {
     answer.is_ok_and(|answer| answer.is_ok())
 }
 
-/// Imitates two later leaders: the first appends an entry on this node only, and the second sends the snapshot.
+/// Imitates two leaders of later terms. The first leader appends an entry on the lagging follower only. The second
+/// leader then sends the snapshot to that follower.
 async fn a_log_ends_with_a_later_leader(world: SimCluster) {
     let (id, vote, snapshot) = left_behind(&world).await;
     let last = snapshot.meta.last_log_id.expect("an entry");
@@ -114,7 +119,7 @@ async fn a_log_ends_with_a_later_leader(world: SimCluster) {
     world.net().cut(id, vote.leader_id.node_id);
     let goes_on = world.at(id, move |follower| async move {
         let own = follower.raft().with_raft_state(|state| state.log_ids.last().copied());
-        let own = own.await.expect("it runs").expect("an entry");
+        let own = own.await.expect("the node is running").expect("an entry");
         assert!(append(&follower, later(1), own).await);
         let installed = workarounds::install(follower.raft(), later(2), snapshot).await;
         installed.is_ok() && append(&follower, later(2), last).await
@@ -129,7 +134,8 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
     let id = world.leader().expect("a leader");
     let slow = world.nodes().into_iter().find(|other| *other != id);
     let slow = slow.expect("a follower");
-    let (leader, disk) = (world.consensus(id).expect("it runs"), world.disk(slow).expect("a disk"));
+    let (leader, disk) =
+        (world.consensus(id).expect("the node is running"), world.disk(slow).expect("a disk"));
 
     disk.stall(STALL);
     let written = world.at(id, |leader| async move {
@@ -139,10 +145,10 @@ async fn a_snapshot_brings_nothing_new(world: SimCluster) {
         leader.snapshot_now().await.expect("a snapshot");
         leader.status().last_index
     });
-    let last = written.await.expect("it runs");
+    let last = written.await.expect("the node is running");
 
     let matched = || leader.group().matched[&slow];
-    assert!(world.until(3 * STALL, || matched() >= last).await, "it catches up");
+    assert!(world.until(3 * STALL, || matched() >= last).await, "the follower catches up");
     let durable = disk.durable_end();
     if durable < last {
         let why = format!("node {slow} acknowledged entry {last}, but has flushed only up to {durable}");
@@ -172,7 +178,7 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     }
     net.mend(other, id);
     sleep(STEP).await;
-    let (vote, snapshot) = world.at(id, snapshot_of).await.expect("it runs");
+    let (vote, snapshot) = world.at(id, snapshot_of).await.expect("the node is running");
     // The snapshot arrives before any heartbeat.
     let taken = world.at(unheard, |follower| async move {
         workarounds::install(follower.raft(), vote, snapshot).await.is_ok()
@@ -180,10 +186,10 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     assert_eq!(taken.await, Some(true));
     net.heal();
 
-    let last = world.consensus(id).expect("it runs").status().last_index;
-    let follower = world.consensus(unheard).expect("it runs");
+    let last = world.consensus(id).expect("the node is running").status().last_index;
+    let follower = world.consensus(unheard).expect("the node is running");
     let has_all = || follower.published().applied_index >= last;
-    assert!(world.until(STALL, has_all).await, "it catches up");
+    assert!(world.until(STALL, has_all).await, "the follower catches up");
 }
 
 fn wrong<F>(planted: Option<Mutant>, size: fn() -> ClusterSize, what: fn(SimCluster) -> F) -> Option<String>
@@ -194,13 +200,13 @@ where
 }
 
 #[test]
-fn a_snapshot_of_entries_a_node_has_is_acknowledged_only_after_their_flush() {
+fn a_follower_flushes_the_entries_that_a_snapshot_covers_before_acknowledging_the_snapshot() {
     assert_eq!(wrong(None, || THREE, a_snapshot_brings_nothing_new), None);
     assert_eq!(wrong(None, || WITH_LOG, entries_overtake_a_snapshot), None);
 }
 
 #[test]
-fn a_follower_can_append_after_a_snapshot_that_replaces_a_later_tail() {
+fn a_follower_can_append_after_a_snapshot_replaces_its_entries_from_a_later_term() {
     assert_eq!(wrong(None, || WITH_LOG, a_log_ends_with_a_later_leader), None);
 }
 

@@ -27,7 +27,7 @@ pub enum Mutant {
     ShortSnapshot,
     /// A joint configuration that a crash left behind is never finished.
     LeaveJoint,
-    /// A learner is not promoted while its archive has a gap, even if no voter can fill it.
+    /// A learner is never promoted while its archive has a gap, even if no voter can fill the gap.
     WaitForWhole,
     /// A snapshot gets its final name before the archive is flushed.
     ArchiveBehind,
@@ -47,7 +47,7 @@ pub enum Mutant {
     UnderstateAge,
     /// Some revisions reach watchers without their events.
     WatchGap,
-    /// A bookmark names a revision beyond what was delivered.
+    /// A bookmark names a revision that has not been delivered yet.
     BookmarkAhead,
     /// A restore accepts unsigned records.
     RestoreTakesUnsigned,
@@ -55,13 +55,14 @@ pub enum Mutant {
     MarkUnread,
     /// A backup's completion marker overwrites an existing one.
     OverwriteMark,
-    /// A leader takes log time from its own clock instead of the median.
+    /// A leader timestamps entries with its own clock, instead of the median of the voters' clocks.
     OwnClock,
     /// A request is refused although an earlier attempt of it is in the log.
     RefuseBlindly,
     /// Each API call blocks its thread for a while.
     HeavyCalls,
-    /// Installing a snapshot keeps uncommitted entries from a later leader than the snapshot's last entry.
+    /// A node that installs a snapshot keeps uncommitted entries that have a later term or leader than the snapshot's
+    /// last entry.
     KeepLaterTail,
     /// A replication stream's timeout runs from the last response, even if no request was pending then.
     SilenceFromAnswer,
@@ -128,7 +129,8 @@ impl Mutant {
     }
 }
 
-/// Fails if a mutant is requested from a build without mutants, where the test would pass without testing anything.
+/// Fails if a mutant is requested but this build has no mutants. The test would otherwise pass without testing
+/// anything.
 pub fn check(requested: Option<&str>) -> Result<(), String> {
     match requested {
         Some(name) if cfg!(not(feature = "mutants")) => Err(format!(

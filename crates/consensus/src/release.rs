@@ -1,7 +1,8 @@
 //! The version of this binary, and the cluster versions that it supports.
 //!
 //! A build with the feature `mutants` can imitate another release. With `REEVE_PRETEND_VERSION=10` it supports the
-//! cluster versions 8 to 10. Only that range changes, and with it the commands that the node can read and propose.
+//! cluster versions 8 to 10. The variable changes only that range, which determines the commands that the node can
+//! read and propose.
 
 use reeve_domain::Versions;
 
@@ -20,7 +21,7 @@ pub const fn known() -> Versions {
     Versions::KNOWN
 }
 
-/// The cluster versions that this program knows, or pretends to.
+/// The cluster versions that this program knows, or pretends to know.
 #[cfg(feature = "mutants")]
 pub fn known() -> Versions {
     static PRETENDED: std::sync::OnceLock<Versions> = std::sync::OnceLock::new();

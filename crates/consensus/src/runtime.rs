@@ -1,7 +1,7 @@
 //! The clock, task spawning, blocking threads and peer transport that consensus runs on.
 //!
-//! In a normal build these are tokio, tonic and the system clock, used directly. This crate's tests can replace them
-//! with a simulation (`tests/sim`), so all code here that waits or spawns a task must import from this module.
+//! A normal build uses tokio, tonic and the system clock directly. This crate's tests can replace them with a
+//! simulation (`tests/sim`). So all code in this crate that waits or spawns a task must use this module.
 
 #[cfg(not(test))]
 mod real {

@@ -16,14 +16,15 @@ pub struct Settings {
     pub timing: Timing,
     /// The number of entries between snapshots.
     pub snapshot_entries: u64,
-    /// The number of entries kept in the log after a snapshot covers them, so that a briefly absent node can catch up.
+    /// How many entries stay in the log although a snapshot covers them. They let a node that was briefly absent catch
+    /// up without a snapshot.
     pub trailing_entries: u64,
     /// How often the nodes compare their States.
     pub compare_every: Duration,
     pub disk: DiskSettings,
 }
 
-/// Heartbeats and elections. After a leader dies, writes succeed again after about
+/// The timing of heartbeats and elections. When a leader dies, writes succeed again after about
 /// `election_max + (election_min ..= election_max) + 50 ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
@@ -33,9 +34,9 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Nodes in one data centre.
+    /// The timing for nodes in one data centre.
     pub const LAN: Timing = Timing { heartbeat_ms: 100, election_min_ms: 300, election_max_ms: 400 };
-    /// Nodes in several data centres.
+    /// The timing for nodes in several data centres.
     pub const WAN: Timing = Timing { heartbeat_ms: 250, election_min_ms: 800, election_max_ms: 1_000 };
 }
 

@@ -1,4 +1,4 @@
-//! A state machine without Raft, with which other crates test their [`AppliedSink`].
+//! A state machine that runs without Raft. Other crates use it to test their [`AppliedSink`].
 
 use std::io;
 use std::path::PathBuf;

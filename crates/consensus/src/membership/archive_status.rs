@@ -2,8 +2,9 @@
 //!
 //! The archive is a node's copy of the audit log. The leader avoids promoting a learner whose archive has a gap.
 //!
-//! A node may install a snapshot at any time, which leaves a gap in its archive. So a report of a complete archive is
-//! valid only briefly, only up to the index that it names, and only for the leader that requested it.
+//! A node may install a snapshot at any time. The node then skips the entries that the snapshot covers, which leaves a
+//! gap in its archive. So a report of a complete archive expires quickly. A report is also valid only up to the index
+//! that it names, and only for the leader that requested it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +16,12 @@ use tokio::time::Instant;
 
 use crate::Consensus;
 
-/// Older reports are ignored.
+/// A report that is older than this is ignored.
 const LATELY: Duration = Duration::from_secs(2);
 /// If no voter has had a complete archive for this long, the leader assumes that the gaps cannot be filled.
 const NOBODY_MAX: Duration = Duration::from_secs(10);
 
-/// A node's archive status, and the poll that it responded to.
+/// A node's archive status, and the poll that the node responded to.
 #[derive(Clone, Copy, Debug)]
 struct ArchiveReport {
     question: StatusPoll,
@@ -49,7 +50,8 @@ pub(crate) struct CompleteArchive {
 pub(crate) struct ArchiveStatuses(Arc<Mutex<BTreeMap<u64, ArchiveReport>>>);
 
 impl ArchiveStatuses {
-    /// Records a response, dated by its poll. A response to an earlier poll than the stored one is ignored.
+    /// Records a node's response, with the time of the poll. The response is ignored if the node's response to a later
+    /// poll is already stored.
     pub(crate) fn record_response(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
         // An older release sends no index.
         let upto = answer.archive_whole.then(|| answer.archive_whole_index.unwrap_or(u64::MAX));
@@ -83,8 +85,9 @@ impl ArchiveStatuses {
 pub(crate) struct IncompleteSince(Option<Instant>);
 
 impl IncompleteSince {
-    /// Returns whether no voter has had a complete archive for `NOBODY_MAX`. The timer starts only once the leader has
-    /// opened its own archive: after a restart of all nodes, the archives may be complete but still opening.
+    /// Returns true once `NOBODY_MAX` has passed without any voter that has a complete archive. The timer starts only
+    /// when the leader has opened its own archive. After a restart of all nodes, the archives may be complete although
+    /// no node has opened its archive yet.
     pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
@@ -97,8 +100,8 @@ impl IncompleteSince {
 impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
     pub(crate) fn own_whole(&self) -> Option<u64> {
-        // Read the index before asking the archive. A snapshot's gap is recorded before its State is published, so in
-        // this order an index after a gap is never reported as complete.
+        // Read the index first, then ask the archive. A node that installs a snapshot records the gap before it
+        // publishes the snapshot's State. So if this index is past a gap, the archive already knows about that gap.
         let applied_index = self.published().applied_index;
         self.handlers().archive_is_whole().then_some(applied_index)
     }
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_valid_briefly_and_only_in_its_term() {
+    fn a_report_expires_and_is_valid_only_in_its_term() {
         let (wholes, start) = (ArchiveStatuses::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         wholes.record_response(2, status_poll(3, at(0)), &lead_response(true, Some(990)));

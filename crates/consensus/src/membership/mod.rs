@@ -25,7 +25,7 @@ use crate::mutant::Mutant;
 use crate::types::Metrics;
 
 const PERIOD: Duration = Duration::from_millis(300);
-/// Entries that a learner may lack when it becomes a voter.
+/// A learner may become a voter when it is at most this many entries behind the leader.
 const LAG_MAX: u64 = 100;
 
 /// A node's role in the Raft group.
@@ -38,20 +38,20 @@ pub enum NodeRole {
     Joining,
 }
 
-/// One node, as this node knows it.
+/// The status of one node, from the local node's point of view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     pub id: u64,
     pub api: String,
     pub peer: String,
     pub role: NodeRole,
-    /// The index of the last entry that it holds. Known only on the leader.
+    /// The index of the last entry that the node holds. Known only on the leader.
     pub matched_index: Option<u64>,
-    /// The time since its last response to the leader. Known only on the leader.
+    /// The time since the node last responded to the leader. Known only on the leader.
     pub last_seen: Option<Duration>,
 }
 
-/// The group, as this node knows it.
+/// The status of the Raft group, from this node's point of view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     pub leader: Option<u64>,
@@ -74,14 +74,14 @@ pub(crate) enum MembershipChange {
     RemoveLearner(u64),
 }
 
-/// The facts about the Raft group that `next_move` decides on.
+/// The facts about the Raft group that `next_move` bases its decision on.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     pub(crate) configs: Vec<BTreeSet<u64>>,
     pub(crate) learners: BTreeSet<u64>,
     /// The members that respond and have disk space. May include this node.
     pub(crate) well: BTreeSet<u64>,
-    /// Last entry each other node holds.
+    /// For each other node, the index of the last entry that it holds.
     pub(crate) matched: BTreeMap<u64, u64>,
     /// The nodes whose archive is complete, and up to which index. May include this node.
     pub(crate) whole: BTreeMap<u64, CompleteArchive>,
@@ -94,8 +94,8 @@ pub(crate) struct MembershipView {
 }
 
 impl MembershipView {
-    /// Whether the remaining voters would have a healthy quorum without `node`. If not, its removal could never commit
-    /// and would block all writes, so the node stays until it has a replacement.
+    /// Whether the remaining voters would have a healthy quorum without `node`. Without such a quorum, the removal
+    /// could never commit and would block all writes. The node then stays until it has a replacement.
     fn can_decide_without(&self, voters: &BTreeSet<u64>, node: u64) -> bool {
         let left: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != node).collect();
         let well = left.intersection(&self.well).count();
@@ -196,7 +196,8 @@ impl Consensus {
         metrics.membership_config.voter_ids().collect()
     }
 
-    /// Whether a node is in the newest or in the committed membership. The newest one may still be truncated.
+    /// Whether a node is in the newest or in the committed membership. Both count, because the log entry of the newest
+    /// membership may still be truncated.
     pub(crate) fn is_member(&self, node: u64) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -204,7 +205,7 @@ impl Consensus {
         of.iter().any(|config| config.get_node(&node).is_some())
     }
 
-    /// The group, as this node knows it.
+    /// The status of the Raft group, from this node's point of view.
     pub fn status(&self) -> RaftStatus {
         let metrics = self.raft().metrics().borrow_watched().clone();
         let published = self.published();
@@ -218,7 +219,7 @@ impl Consensus {
             // During a change, a node that votes in only some of the configurations is shown as a learner.
             () if voters.contains(&id) && halves.iter().all(|half| half.contains(&id)) => NodeRole::Follower,
             () if voters.contains(&id) || group.learners.contains(&id) => NodeRole::Learner,
-            // Its removal is in the log, but not committed yet.
+            // The node's removal is in the log, but is not committed yet.
             () if !roll.contains_key(&NodeId(id)) => NodeRole::Learner,
             () => NodeRole::Joining,
         };
@@ -298,8 +299,8 @@ impl Consensus {
             if needed != still && !needed.is_empty() {
                 tracing::warn!(
                     nodes = ?needed,
-                    "these removed nodes keep their votes, because too few other nodes are reachable and \
-                     have disk space to form a quorum; restore the other nodes, or add a node"
+                    "these removed nodes keep their votes, because a quorum needs them: too few other nodes \
+                     are reachable and have disk space; restore the other nodes, or add a node"
                 );
             }
             let Some(next) = next_move(&published.state, &group) else {

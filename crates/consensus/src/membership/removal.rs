@@ -16,7 +16,7 @@ use crate::{Committed, Consensus, ForwardedProposal, Unavailable};
 
 /// A voter that has not responded for longer than this is unhealthy.
 const SILENT_MAX: Duration = Duration::from_secs(10);
-/// How long a removal waits for the previous one to finish in Raft, which takes two commits.
+/// How long a removal waits for the previous removal to finish. In Raft, a removal takes two commits.
 const BEFORE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -32,7 +32,7 @@ pub struct Voters {
 /// Why a node must stay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalBlocker {
-    #[error("node {0} is the last voter, and the cluster cannot run without one; add another one first")]
+    #[error("node {0} is the last voter, and the cluster cannot run without one; add another node first")]
     LastVoter(u64),
     #[error(
         "node {being_removed} is still being removed, and its vote is needed until that is done; remove node {node} \
@@ -46,7 +46,7 @@ pub enum RemovalBlocker {
     NoQuorum { node: u64, voters: usize, quorum: usize, healthy: usize },
 }
 
-/// Checks whether a node may be removed. `force` skips every check except the one for the last voter.
+/// Checks whether a node may be removed. `force` skips the checks, except that the last voter must always stay.
 pub fn may_leave(voters: &Voters, node: u64, force: bool) -> Result<(), RemovalBlocker> {
     if !voters.all.contains(&node) {
         return Ok(());
@@ -77,15 +77,17 @@ pub struct RemovalPermit {
 }
 
 impl Consensus {
-    /// Waits for the right to remove a node. All earlier proposals are applied by then, so that two removals that are
-    /// each safe alone cannot both pass the check. Hold the permit until the removal has a result.
+    /// Waits for the exclusive right to remove a node. Hold the permit until the removal has a result.
+    ///
+    /// All earlier proposals have been applied when this returns, so `may_leave` sees every earlier removal. Otherwise
+    /// two removals could both pass that check, although they are unsafe together.
     pub fn removal_permit(&self, deadline: Instant) -> BoxFuture<'_, Result<RemovalPermit, Unavailable>> {
         Box::pin(async move {
             let permit = async {
                 let _lock = self.exit().clone().lock_owned().await;
                 let term = self.term();
-                // The ReadIndex request queues behind all earlier proposals, so those are in the log when it returns,
-                // even if their callers have given up.
+                // The ReadIndex request is queued after all earlier proposals. So when the request returns, those
+                // proposals are in the log, even if their callers have given up.
                 let index = self.leader_read_index().await?;
                 let last = self.raft().metrics().borrow_watched().last_log_index;
                 self.wait_for_index(index.max(last.unwrap_or_default())).await;
@@ -104,7 +106,8 @@ impl Consensus {
         })
     }
 
-    /// Proposes only in the permit's term, because another leader may have removed a node since.
+    /// Proposes an entry, but only in the term in which the permit was issued. In a later term, another leader may
+    /// have removed a node in the meantime.
     pub async fn propose_with_permit(
         &self,
         permit: &RemovalPermit,
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_node_can_be_removed_but_one_needed_for_a_quorum_cannot() {
+    fn a_node_can_be_removed_only_if_a_healthy_quorum_remains() {
         let group = voters(&[1, 2, 3], &[1, 2]);
         assert_eq!(may_leave(&group, 3, false), Ok(()));
         let stays = RemovalBlocker::NoQuorum { node: 2, voters: 2, quorum: 2, healthy: 1 };
@@ -169,8 +172,8 @@ mod tests {
         assert_eq!(may_leave(&whole, 1, false), Ok(()));
     }
 
-    /// Suppose two of four voters are removed and stopped at once. Two are left, but the first removal needs three
-    /// votes to commit.
+    /// Suppose that two of four voters are removed and stopped at the same time. Two voters are left, but the first
+    /// removal needs three votes to commit.
     #[test]
     fn a_removal_waits_for_the_previous_one() {
         let mut group = voters(&[1, 2, 3], &[1, 2, 3]);

@@ -1,6 +1,7 @@
-//! Tracks each node's release and supported cluster versions, exchanged with the leader's status.
+//! Tracks which release each node runs, and which cluster versions it supports. The nodes exchange these reports in
+//! the leader's status messages and in the responses to them.
 //!
-//! These reports are never written to the Raft log. Only the command that raises the cluster version is.
+//! The reports are never written to the Raft log. The log holds only the command that raises the cluster version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::mutant::Mutant;
 use crate::release;
 use crate::runtime::time;
 
-/// An older report does not count as recent: the node may run another release by now.
+/// A report counts as recent for this long. After that, the node may be running another release.
 const LATELY: Duration = Duration::from_secs(2);
 
 /// The release that a node runs.
@@ -25,9 +26,9 @@ const LATELY: Duration = Duration::from_secs(2);
 pub struct NodeVersion {
     /// The program's version. Empty if the node did not report it.
     pub version: String,
-    /// The cluster versions that it supports.
+    /// The cluster versions that the node supports.
     pub known: Versions,
-    /// The age of its latest report.
+    /// The age of the node's latest report.
     pub silence: Duration,
 }
 

@@ -19,7 +19,7 @@ pub(crate) type Client = PeerServiceClient<PeerTransport>;
 /// The largest message between nodes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
-/// What a channel is used for. Heartbeats never queue behind data.
+/// The purpose of a channel. Heartbeats have their own channel, so that data never delays them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ChannelKind {
     Append,
@@ -28,7 +28,7 @@ pub(crate) enum ChannelKind {
     Forward,
 }
 
-/// Channels by node and use, each with the address it was dialled at.
+/// The channels, keyed by node and kind. Each is stored with the address that was dialled.
 type ChannelMap = HashMap<(u64, ChannelKind), (String, PeerTransport)>;
 
 /// The channels of one node.
@@ -39,8 +39,10 @@ pub(crate) struct PeerChannels {
     pub(crate) others: RollbackGuard,
     dialer: Arc<dyn Dialer>,
     channels: Arc<Mutex<ChannelMap>>,
-    /// The consensus runtime, on which channels are dialled. A channel's tasks stay on the runtime that dialled it, so
-    /// dialling on the caller's runtime would let API load delay them. `None` in a simulation.
+    /// The consensus runtime, on which channels are dialled. `None` in a simulation.
+    ///
+    /// A channel's tasks stay on the runtime that dialled the channel. On the caller's runtime, a heavy API load could
+    /// delay these tasks.
     home: Option<Handle>,
 }
 

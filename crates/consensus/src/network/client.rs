@@ -38,14 +38,14 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_QUEUE: usize = 4;
 /// How long a peer may take to report how much of a snapshot it has.
 const OFFSET_MAX: Duration = Duration::from_secs(5);
-/// A snapshot transfer without progress or a response for this long is abandoned and retried. Without a limit, one lost
-/// response would keep a follower behind until the leader changes.
+/// A snapshot transfer is abandoned and retried if it makes no progress and gets no response for this long. Without a
+/// limit, one lost response would keep a follower from catching up until the leader changes.
 const SNAPSHOT_STILL_MAX: Duration = Duration::from_secs(60);
 /// The backoff after a failed snapshot transfer starts at the minimum and doubles up to the maximum.
 const SNAPSHOT_AGAIN_MIN: Duration = Duration::from_millis(200);
 const SNAPSHOT_AGAIN_MAX: Duration = Duration::from_secs(2);
 
-/// Makes clients; channels are shared between them.
+/// Creates the clients for peers. The clients share their channels.
 pub(crate) struct NetworkFactory {
     pub(crate) links: PeerChannels,
     pub(crate) store: SnapshotStore,
@@ -195,7 +195,7 @@ impl RaftNetworkV2<C> for PeerClient {
         let reader = self.with_snapshot(&file, SnapshotStore::blocks).await;
         let reader = reader.map_err(|error| unreachable(error.to_string()))?;
         if reader.id() != id {
-            return Err(unreachable("a newer snapshot has replaced the one to send".to_owned()));
+            return Err(unreachable("a newer snapshot has replaced the snapshot being sent".to_owned()));
         }
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_QUEUE);
         let taken = Arc::new(AtomicU64::new(0));
@@ -236,9 +236,10 @@ impl RaftNetworkV2<C> for PeerClient {
 }
 
 impl PeerClient {
-    /// Sends a vote or pre-vote request over the heartbeat connection, so that no replication data delays it. The
-    /// response carries the log index that the peer saw this node reach. If this node's log ends earlier, its data
-    /// directory was rolled back, and it stops instead of being elected.
+    /// Sends a vote or pre-vote request. It uses the heartbeat connection, so that no replication data delays it.
+    ///
+    /// The response carries the durable log index that the peer remembers for this node. If this node's log ends
+    /// before that index, its data directory was rolled back. The node then stops instead of being elected.
     async fn request_vote<F>(
         &self,
         rpc: VoteRequest<C>,
@@ -257,7 +258,8 @@ impl PeerClient {
         .await
     }
 
-    /// Accesses a snapshot on a low-priority thread, because this thread also sends votes and appends.
+    /// Accesses a snapshot on a low-priority thread. The calling thread must not block, because it also sends vote and
+    /// append requests.
     async fn with_snapshot<T: Send + 'static>(
         &self,
         file: &SnapshotFile,

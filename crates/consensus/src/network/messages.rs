@@ -1,4 +1,5 @@
-//! The messages between nodes that are encoded differently from openraft's own types, so that every release reads them.
+//! Messages between nodes that do not use the encoding of openraft's own types. They have their own encoding so that
+//! every release can read them.
 
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use crate::types::{C, LogId, Vote};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    /// No release sends it.
+    /// No release sends this variant.
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
@@ -24,7 +25,8 @@ impl AppendResponse {
         }
     }
 
-    /// `None` for a conflict with a request that names no previous entry, which cannot happen.
+    /// Returns `None` if the peer reports a conflict although the request names no previous entry. A correct peer
+    /// never does that.
     pub(crate) fn into_result(self, request: &AppendEntriesRequest<C>) -> Option<AppendResult<C>> {
         Some(match self {
             AppendResponse::Success => Ok(request.last_log_id()),
@@ -42,8 +44,8 @@ impl AppendResponse {
 pub(crate) struct VoteMessage {
     pub(crate) vote: Vote,
     pub(crate) last_log_id: Option<LogId>,
-    /// Whether the election is part of a leadership transfer. Releases up to 0.3 know only this field, not the next.
-    /// Without it, they would refuse to vote until the old leader's lease expires.
+    /// Whether the election is part of a leadership transfer. Releases up to 0.3 do not know
+    /// `leadership_transfer_from`. Without this field, they would refuse to vote until the old leader's lease expires.
     #[serde(default)]
     pub(crate) leadership_transfer: bool,
     /// The vote of the leader that ordered the transfer.
@@ -61,8 +63,8 @@ impl VoteMessage {
         }
     }
 
-    /// Converts the message to openraft's type. A transfer request from an older release does not name the leader that
-    /// ordered it, so the leader in `own_vote` is assumed. Older releases assume the same.
+    /// Converts the message to openraft's type. A request from an older release does not name the leader that ordered
+    /// the transfer. This node then assumes that it was the leader in `own_vote`, as older releases do.
     pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
         let assumed = own_vote.filter(|_| self.leadership_transfer);
         VoteRequest {

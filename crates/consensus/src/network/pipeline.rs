@@ -22,7 +22,8 @@ use crate::mutant::Mutant;
 use crate::runtime::time;
 use crate::types::C;
 
-/// The number of requests that wait for HTTP/2. Entries that arrive meanwhile are batched into the next request.
+/// How many requests may wait for the HTTP/2 connection to take them. Entries that arrive while this queue is full are
+/// batched into the next request.
 const QUEUE: usize = 1;
 
 type Request = AppendEntriesRequest<C>;
@@ -43,7 +44,8 @@ where
         Outbound { links, target, open: Some((input, queue)), pending: PendingResponses::new(time::now()) };
     let opening = client.append_stream(ReceiverStream::new(queued));
     let mut opening = pin!(time::timeout(IDLE_MAX, opening));
-    // Keep sending while the call opens, so that neither further requests nor the stream's end wait for the peer.
+    // Keep sending while the call is being opened. Otherwise further requests, and the end of the stream, would have
+    // to wait until the peer accepts the call.
     let opened = loop {
         tokio::select! {
             biased;
@@ -71,7 +73,8 @@ fn unreachable(why: &str) -> RPCError<C> {
 struct Outbound<S> {
     links: PeerChannels,
     target: u64,
-    /// The source and the queue of requests. `None` after the last request; the peer then closes its side too.
+    /// The source of the requests, and the queue that they are sent to. Set to `None` after the last request, which
+    /// closes this side of the stream. The peer then closes its side too.
     open: Option<(S, mpsc::Sender<wire::AppendStreamRequest>)>,
     pending: PendingResponses,
 }
@@ -92,12 +95,12 @@ impl<S: Stream<Item = Request> + Unpin> Outbound<S> {
             return Ok(());
         }
         self.open = None;
-        // The peer responds by closing its side, so the end counts as a pending request.
+        // The end of the stream counts as a pending request, because the peer responds to it by closing its own side.
         self.pending.sent(time::now());
         Ok(())
     }
 
-    /// Sends until a response arrives. `None`: the stream has ended.
+    /// Sends requests until a response arrives. Returns `None` if the stream has ended.
     async fn until_answered(
         &mut self,
         inbound: &mut Streaming<wire::AppendStreamResponse>,

@@ -26,13 +26,15 @@ use crate::{Consensus, runtime, types};
 
 type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A node whose log flush has taken this long fails its heartbeats, so that the leader does not count it as healthy.
+/// Once a log flush has been running for this long, the node answers heartbeats with an error. The leader then does
+/// not count the node as healthy.
 const STALLED_FLUSH: Duration = Duration::from_secs(1);
 
 /// Which nodes may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequiredCaller {
-    /// A node listed in State. Such a node is trusted to state the identity of the clients that it forwards for.
+    /// A node listed in State. When such a node forwards a client's request, it is trusted to name the client
+    /// correctly.
     Roll,
     /// A node listed in State, or any Raft member. A node removed from State keeps its vote until its removal from Raft
     /// is committed, and may have entries that no other node has. If the leader dies in that interval, the removed node
@@ -82,8 +84,8 @@ impl PeerServer {
         Ok(message.into_request(self.consensus.vote().await))
     }
 
-    /// Identifies a snapshot transfer. Refuses an old leader, which could otherwise interrupt a newer leader's
-    /// transfer.
+    /// Identifies a snapshot transfer. A transfer from an old leader is refused, because it could interrupt a newer
+    /// leader's transfer.
     fn which(&self, envelope: &wire::Envelope, id: bytes::Bytes) -> Result<(Vote, TransferId), Status> {
         let (vote, meta): (Vote, types::SnapshotMeta) = unpack(&envelope.body)?;
         if vote.leader_id.term < self.consensus.term() {
@@ -133,7 +135,7 @@ impl PeerServer {
         envelope.map_or(0, |envelope| self.consensus.others().held_by(envelope.from))
     }
 
-    /// Whether State lists a node. Also true if this node's State is still empty, or too old to know that id.
+    /// Whether State lists `node`. Also returns true if the local State is still empty, or is too old to know that id.
     fn is_on_roll(&self, node: u64) -> bool {
         let state = &self.consensus.published().state;
         state.nodes.contains_key(&NodeId(node)) || state.nodes.is_empty() || state.next_node.0 <= node
@@ -169,7 +171,8 @@ impl PeerService for PeerServer {
         let entries = futures::stream::unfold(inbound, move |mut inbound| {
             let (server, peer) = (server.clone(), peer.clone());
             async move {
-                // Stop reading at shutdown, or an idle leader's open stream would delay it.
+                // Stop reading when this node shuts down. An idle leader keeps its stream open, which would otherwise
+                // delay the shutdown.
                 let next = server.consensus.unless_stopped(inbound.message()).await?;
                 let envelope = next.ok()??.envelope?;
                 let checked = server.check(&envelope, peer.as_ref(), RequiredCaller::Member);
@@ -238,7 +241,8 @@ impl PeerService for PeerServer {
         let (answer, answered) = tokio::sync::oneshot::channel();
         let (incoming, store) = (self.consensus.incoming().clone(), self.consensus.snapshots().clone());
         let (raft, meta) = (self.consensus.raft().clone(), which.meta.clone());
-        // Use a separate task: this call is dropped when the caller disconnects, and the received part must be kept.
+        // Receive in a separate task. This call's future is dropped when the caller disconnects, but the part of the
+        // snapshot that has arrived must be kept.
         self.consensus.spawn(async move {
             let received = incoming.receive(&store, which, first.offset, inbound).await;
             let installed = match received {

@@ -1,4 +1,5 @@
-//! Works around openraft keeping log entries that conflict with a new snapshot. See docs/contributing/decisions/0001.
+//! openraft keeps log entries that conflict with a new snapshot. This module works around that. See
+//! docs/contributing/decisions/0001.
 
 use openraft::alias::SnapshotOf;
 use openraft::errors::RaftError;
@@ -26,8 +27,9 @@ pub(crate) async fn install(
 /// shorter than the snapshot can end with such entries. openraft would keep treating them as the end of the log, and
 /// could not append after the snapshot.
 ///
-/// The node must already know that `last` is committed. If the leader replaces the entries concurrently, the new ones
-/// then count as committed on arrival, so this function cannot truncate them by mistake.
+/// Before this call, the node must know that `last` is committed. The reason is that the leader may replace the
+/// entries while this function runs. The new entries then count as committed as soon as they arrive, so this function
+/// cannot truncate them by mistake.
 async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
     let first = raft.with_raft_state(move |state| {
         let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;
@@ -35,15 +37,16 @@ async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), Raft
         ids.find(|id| *id > last)
     });
     if let Some(first) = first.await? {
-        // openraft truncates the log where it conflicts with the leader's previous entry. No real entry has this id.
+        // openraft truncates the log when an append request names a previous entry that conflicts with the log. No
+        // real entry has this id, so it causes a conflict at `first.index`.
         let other = log_id(0, 0, first.index);
         raft.append_entries(beat(vote, Some(other), None)).await?.ok();
     }
     Ok(())
 }
 
-/// An append request without entries, under the leader's vote. A rejection needs no handling: either it is expected, or
-/// the snapshot is rejected for the same reason.
+/// An append request that has no entries and carries the leader's vote. Callers can ignore a rejection of this
+/// request: either the rejection is expected, or the snapshot will be rejected for the same reason.
 fn beat(vote: Vote, previous: Option<LogId>, committed: Option<LogId>) -> AppendEntriesRequest<C> {
     AppendEntriesRequest { vote, prev_log_id: previous, entries: Vec::new(), leader_commit: committed }
 }

@@ -27,8 +27,8 @@ struct TermRequests {
 }
 
 impl InFlightRequests {
-    /// Records a request that is about to be appended. Requests of earlier terms are forgotten: they are applied or
-    /// truncated before the leader commits an entry of its own term.
+    /// Records a request that is about to be appended, and forgets the requests of earlier terms. Those older requests
+    /// need no tracking, because they are applied or truncated before the leader commits an entry of its own term.
     pub(crate) fn write(&self, term: u64, entry: &Entry) {
         let hash = self.hash(entry);
         let mut written = self.0.written.lock();

@@ -1,4 +1,4 @@
-//! Appends proposals to the log on the leader, and forwards them in batches from a follower.
+//! Handles proposals. The leader appends them to the log, and a follower forwards them to the leader in batches.
 //!
 //! ```text
 //! propose ─► leads? ──► policy (again) ─► stamp ─► log
@@ -32,19 +32,20 @@ use crate::leadership::log_time::StampRequest;
 use crate::mutant::Mutant;
 use crate::network::channels::ChannelKind;
 
-/// Proposals in one batch.
+/// The maximum number of proposals in one batch.
 const BATCH_MAX: usize = 512;
-/// Bytes in one batch, unless a single proposal is larger.
+/// The maximum size of a batch. A proposal that is larger than this is sent alone.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Entries hold only metadata. A larger one would delay all entries after it.
+/// The maximum size of an entry. Entries hold only metadata, and a larger entry would delay all entries after it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// A schema push lists thousands of files in one entry, and masking rules list thousands of tables. Both are rare.
+/// A higher limit for a few rare commands. For example, a schema push may list thousands of files in one entry, and
+/// masking rules may list thousands of tables.
 const LARGE_ENTRY_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTRY_BYTES_MAX;
-/// Batches under way at once.
+/// The maximum number of batches in flight.
 const BATCHES_MAX: usize = 4;
 /// The capacity of the queue. When it is full, callers wait.
 const QUEUE: usize = 4096;
-/// The longest one batch may take before it is given up and sent again.
+/// The timeout of a batch. After it, the batch's proposals are sent again.
 const BATCH_LIMIT: Duration = Duration::from_secs(5);
 /// The pause after a failed attempt, so that retries do not overload a new leader.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -123,7 +124,7 @@ async fn send(consensus: &Consensus, batch: Vec<QueuedProposal>) {
             tokio::select! {
                 biased;
                 results = time::timeout(BATCH_LIMIT, call) => results.ok().flatten(),
-                // Not every change of the watch is a change of the leader.
+                // Compare the leaders, because the watch channel also reports other changes.
                 _ = leadership.wait_for(|now| now.leader != lead.leader) => None,
             }
         }
@@ -223,8 +224,8 @@ impl Consensus {
     }
 
     /// Refuses a proposal, if that is safe. A refusal promises that the request has had no effect and never will. So
-    /// while an earlier attempt may be in the log, the caller is told to retry instead. If an earlier attempt was
-    /// applied, its result is returned.
+    /// if an earlier attempt of the request may still be waiting in the log, this returns `Again`, and the caller
+    /// retries. If an earlier attempt was applied, this returns that attempt's result.
     fn refuse(&self, entry: &Entry, refusal: Refusal) -> LeaderDecision {
         if Mutant::RefuseBlindly.is_planted() {
             return LeaderDecision::Refused(refusal);

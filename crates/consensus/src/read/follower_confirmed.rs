@@ -5,9 +5,9 @@
 //! reads begin ─► follower sends its vote ─► leader: same vote, and the two are a quorum ─► read index, at once
 //!                                              └ otherwise: a round of heartbeats, as for its own reads
 //! ```
-//! A round of heartbeats proves that a quorum still held the leader's vote after the reads began, so no later leader
-//! had acknowledged anything by then. The follower's vote proves the same with one round trip instead of two. Neither
-//! depends on clocks.
+//! A round of heartbeats proves that a quorum still followed this leader after the reads began. So no later leader can
+//! have acknowledged a write before the reads began. The follower's vote proves the same, with one round trip instead
+//! of two. Neither proof depends on clocks.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,8 @@ pub(crate) struct FollowerConfirmation {
 }
 
 impl FollowerConfirmation {
-    /// Whether this follower and the leader with `vote` form a quorum, in both halves of a joint configuration.
+    /// Whether this follower and the leader that holds `vote` form a quorum. In a joint configuration, they must form
+    /// a quorum in both halves.
     fn confirms(&self, vote: &Vote, configs: &[BTreeSet<u64>]) -> bool {
         let both = BTreeSet::from([self.node, vote.leader_id.node_id]);
         let is_quorum = |voters: &BTreeSet<u64>| voters.intersection(&both).count() > voters.len() / 2;
@@ -34,8 +35,8 @@ impl FollowerConfirmation {
 }
 
 impl Consensus {
-    /// This node's vote, read from the Raft core. The metrics lag, and may name a leader that this node has already
-    /// voted to replace.
+    /// This node's vote. It is read from the Raft core, because openraft's metrics are updated late. They may name a
+    /// leader that this node has already voted to replace.
     pub(crate) async fn vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| *state.vote_ref()).await.ok()
     }

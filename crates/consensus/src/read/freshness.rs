@@ -1,4 +1,5 @@
-//! Bounds this node's staleness: time since the last leader contact, plus the leader's own staleness.
+//! Computes an upper bound on this node's staleness. The bound is the time since the last contact with the leader,
+//! plus the leader's own staleness.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,14 +10,14 @@ use tokio::time::Instant;
 
 use crate::runtime::time;
 
-/// How many leader contacts are kept. A contact bounds staleness only once this node has applied its commit index, so a
-/// lagging node needs the older ones.
+/// How many contacts (status messages from the leader) are kept. A contact gives a bound on staleness only once this
+/// node has applied the commit index in that contact. So a lagging node needs the older contacts.
 const CONTACTS_MAX: usize = 64;
 
 /// The status messages that this node has received from the leader.
 ///
-/// The network may delay a message. So the leader echoes the clock reading that this node last reported, and this node
-/// treats the message as sent at the time of that reading, however long it was in transit.
+/// The network may delay a message, so its arrival time does not show its age. Instead, the leader echoes the clock
+/// reading that this node last reported. This node treats the message as sent at the time of that reading.
 #[derive(Clone)]
 pub(crate) struct Freshness {
     contacts: Arc<Mutex<VecDeque<LeaderContact>>>,
@@ -61,8 +62,8 @@ impl Freshness {
         self.clocks.lock().insert(node, clock_ms);
     }
 
-    /// Records a leader's status: its commit index, and the time since a quorum last responded to it. The status was
-    /// sent after this node's clock read `clock_ms`.
+    /// Records a leader's status, which holds the commit index and the time since a quorum last responded to the
+    /// leader. The status was sent after this node's clock showed `clock_ms`.
     pub(crate) fn record_contact(&self, term: u64, committed_index: u64, quorum_age_ms: u64, clock_ms: u64) {
         if let Some(at) = self.sent_at(clock_ms) {
             self.record_contact_at(term, committed_index, quorum_age_ms, at);
@@ -96,7 +97,7 @@ impl Freshness {
         contacts.push_back(contact);
     }
 
-    /// The upper bound on staleness at `applied_index`. `None` if every contact's commit index is still ahead of it.
+    /// The upper bound on staleness at `applied_index`. `None` if every contact has a higher commit index.
     pub(crate) fn staleness(&self, applied_index: u64) -> Option<Duration> {
         self.staleness_at(applied_index, time::now())
     }
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn staleness_is_the_contacts_age_plus_the_leaders_quorum_age() {
+    fn staleness_is_the_sum_of_contact_age_and_quorum_age() {
         let (freshness, start) = (Freshness::new(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(freshness.staleness_at(10, at(0)), None);
@@ -162,11 +163,7 @@ mod tests {
         assert_eq!(kept(), 1);
         freshness.record_contact_at(1, 12, 0, at(200));
         freshness.record_contact_at(1, 12, 400, at(300));
-        assert_eq!(
-            kept(),
-            3,
-            "a lagging node needs the first contact, and the last one is staler than the second"
-        );
+        assert_eq!(kept(), 3, "a lagging node needs the first contact; the second is fresher than the third");
         let age = |applied| freshness.staleness_at(applied, at(1_000)).map(|age| age.as_millis());
         assert_eq!([9, 10, 12].map(age), [None, Some(950), Some(800)]);
     }
@@ -194,7 +191,7 @@ mod tests {
         std::thread::sleep(Duration::from_millis(30));
         freshness.record_contact(1, 10, 50, clock_ms);
         let age = freshness.staleness(10).unwrap();
-        // The 30 ms of sleep and the 50 ms that the leader reported, less rounding.
+        // The age is the 30 ms of sleep plus the 50 ms that the leader reported. Allow 2 ms for rounding.
         assert!(age >= Duration::from_millis(78), "{age:?}");
     }
 }

@@ -33,13 +33,13 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// Sees everything that was acknowledged before it began.
+    /// Sees every write that was acknowledged before the read began.
     Linearizable,
     /// Sees at least this revision. A node can serve this without a leader, so the staleness may be unknown.
     AtLeast(Revision),
-    /// Answers at once; flagged when staler than this.
+    /// Returns at once. The view is marked as stale if its staleness exceeds this bound.
     Bounded(Duration),
-    /// Answers at once.
+    /// Returns at once, however stale the view is.
     Stale,
 }
 
@@ -112,7 +112,7 @@ impl ReadIndexTask {
 }
 
 impl Consensus {
-    /// Returns a view at the requested consistency level. A view that misses its staleness bound is flagged.
+    /// Returns a view at the requested consistency level. A view that exceeds its staleness bound is marked stale.
     pub fn read(
         &self,
         level: ReadConsistency,
@@ -155,8 +155,8 @@ impl Consensus {
         if Mutant::UnderstateAge.is_planted() {
             return Some(Duration::ZERO);
         }
-        // A leader's current commit status gives no bound until that index is applied. Until then the leader falls
-        // back on the status messages that it sent recently, as a follower does.
+        // The leader's current commit status gives a bound only if the view includes that commit index. Otherwise the
+        // leader computes the bound from its own recent status messages, in the same way as a follower.
         let lead = self.leadership().borrow().clone();
         let applied = view.applied_index;
         let own = lead.commit_status().filter(|status| status.committed_index <= applied);
@@ -165,7 +165,7 @@ impl Consensus {
     }
 
     fn view(&self, max: Option<Duration>) -> ReadView {
-        // Compute the age last, so that it includes any pause of this process after it took the view.
+        // Take the view first, then compute its age. If this process pauses in between, the age includes the pause.
         let published = self.published();
         let staleness = self.age_of(&published);
         let stale = staleness.is_none_or(|age| max.is_some_and(|max| age > max));
@@ -210,7 +210,8 @@ impl Consensus {
         }
     }
 
-    /// Serves a follower's ReadIndex request. Joins the leader's next round, unless the two nodes are a quorum.
+    /// Serves a follower's ReadIndex request. If the leader and that follower form a quorum, this returns at once.
+    /// Otherwise the request waits for the leader's next round.
     pub(crate) async fn read_index_for(
         &self,
         witness: Option<FollowerConfirmation>,
@@ -240,7 +241,7 @@ impl Consensus {
         self.board().reached.revision.wait(revision.0).await;
     }
 
-    /// Waits until an operation, a group or a principal has changed after a revision.
+    /// Waits until an operation, a group or a principal has changed after revision `since`.
     pub async fn wait_for_work(&self, since: Revision) {
         self.board().reached.work.wait(since.next().0).await;
     }

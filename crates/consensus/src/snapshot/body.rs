@@ -4,8 +4,9 @@
 //! before bootstrap:  State
 //! afterwards:        head | (length | piece)*          see docs/contributing/decisions/0022
 //! ```
-//! The State is split into pieces that are encoded separately. To a release that predates pieces, the head looks like a
-//! State of a later cluster version, so that release asks for an upgrade instead of reporting damage.
+//! The State is split into pieces that are encoded separately. An older release, which does not know pieces, takes the
+//! head for a State of a later cluster version. Such a release therefore asks for an upgrade instead of reporting
+//! damage.
 
 use std::io::{self, Read, Write};
 
@@ -37,7 +38,7 @@ pub(super) enum BodyError {
     File(io::Error),
     /// The payload is not valid in any release.
     Damaged(String),
-    /// Another release wrote it.
+    /// Another release wrote the payload.
     Unknown(String),
 }
 
@@ -120,8 +121,8 @@ fn next_piece(from: &mut impl Read, bytes: &mut Vec<u8>) -> Result<(), BodyError
     exactly(len, bytes)
 }
 
-/// Classifies a decoding error. The blocks were authenticated, so complete but undecodable data is from another
-/// release.
+/// Classifies a decoding error. Data that ends too early counts as damage. Any other error means that another release
+/// wrote the data, because decryption has already verified that the blocks are unchanged.
 fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
     match error {
         Error::InvalidMarkerRead(_) | Error::InvalidDataRead(_) => BodyError::Damaged(error.to_string()),

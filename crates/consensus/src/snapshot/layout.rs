@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::types::SnapshotMeta;
 
 pub(super) const MAGIC: &[u8; 8] = b"REEVESN1";
-/// The maximum plaintext size of a block. Votes and appends wait while a block is encoded for a peer. This crate's
-/// tests use a small size, so that small States also span several blocks.
+/// The maximum plaintext size of a block. It is limited because vote and append requests must wait while a block is
+/// encoded for a peer. This crate's tests use a tiny size, so that even a small State spans several blocks.
 pub(super) const BLOCK_BYTES_MAX: usize = if cfg!(test) { 512 } else { 256 << 10 };
-/// No release writes a longer encrypted block, whatever its `BLOCK_BYTES_MAX`.
+/// The maximum size of an encrypted block. It applies to every release, whatever that release's `BLOCK_BYTES_MAX`.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The error number for an unreadable sector.
@@ -26,7 +26,7 @@ pub(super) struct Header {
 }
 
 pub(super) const FORMAT: u32 = 1;
-/// SHA-256, at the end of the file.
+/// The length of the SHA-256 checksum at the end of the file.
 pub(super) const SUM_BYTES: u64 = 32;
 
 pub(super) fn damaged(path: &Path, what: &str) -> io::Error {

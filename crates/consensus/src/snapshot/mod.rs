@@ -4,7 +4,7 @@
 //! magic | header len | sealed header | (len | crc32c | sealed block)* | 0 | SHA-256 of all before
 //! ```
 //! A snapshot is written to a temporary file (a draft), synced and renamed, and then the directory is synced. The
-//! newest two snapshots are kept, and the file of a third is recycled for the next one.
+//! newest two snapshots are kept. The file of an older snapshot is reused to write the next snapshot.
 
 mod body;
 mod layout;
@@ -105,7 +105,8 @@ impl SnapshotStore {
         self.folder.join(format!("snapshot-{index:020}"))
     }
 
-    /// Writes a snapshot. `before_rename` must make durable whatever depends on the entries that the snapshot replaces.
+    /// Writes a snapshot. Once the snapshot has its final name, the log entries that it covers may be purged. So
+    /// `before_rename` must flush all data that is derived from those entries, such as the archive.
     pub(crate) fn write(
         &self,
         meta: &SnapshotMeta,
@@ -122,8 +123,10 @@ impl SnapshotStore {
     }
 
     /// The newest snapshot. Only its header is read, because a longer read would keep the state machine from applying
-    /// entries. Fails if that snapshot is known to be damaged. An older one is no substitute, because the log entries
-    /// after it may have been purged.
+    /// entries.
+    ///
+    /// Fails if the newest snapshot is known to be damaged. An older snapshot cannot be used instead, because the log
+    /// entries that follow it may have been purged.
     pub(crate) fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let mut tries = 0;
         loop {
@@ -143,7 +146,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Handles an error in reading a snapshot to send. A damaged file is kept as evidence, and a new snapshot is due.
+    /// Handles an error that occurred while a snapshot was read for a peer. If the file is damaged, this keeps it as
+    /// evidence and marks a new snapshot as overdue.
     fn give_up(&self, path: &Path, why: io::Error) -> io::Error {
         if is_damage(&why) {
             self.owe();
@@ -154,7 +158,7 @@ impl SnapshotStore {
         why
     }
 
-    /// Marks a snapshot as overdue, so that it is retried.
+    /// Records that a snapshot is overdue, so that the node tries again to write one.
     pub(crate) fn owe(&self) {
         self.owed.store(true, Ordering::Relaxed);
     }
@@ -174,8 +178,8 @@ impl SnapshotStore {
         self.must_reach(self.newest_whole()?, purged)
     }
 
-    /// Loads the newest intact snapshot, and reports and sets aside damaged ones. An older snapshot is usable as long
-    /// as the log reaches back to it.
+    /// Loads the newest intact snapshot. Damaged snapshots are reported and set aside. An older snapshot is usable as
+    /// long as the log still has all entries that follow it.
     pub(crate) fn newest_whole(&self) -> io::Result<LoadedSnapshot> {
         for path in self.files()?.into_iter().rev() {
             let file = SnapshotFile { path, _draft: None };
@@ -200,7 +204,7 @@ impl SnapshotStore {
             return Ok(whole);
         }
         let why = format!(
-            "the log begins after entry {}, and no intact snapshot in {} reaches that entry (the best: \
+            "the log begins after entry {}, and no intact snapshot in {} reaches that entry (last entry covered: \
              {last:?}); {REJOIN}",
             purged.unwrap_or_default(),
             self.folder.display()
@@ -213,8 +217,8 @@ impl SnapshotStore {
         self.let_go(path)
     }
 
-    /// Reports a damaged snapshot and hard-links it as evidence. The original name stays until a new snapshot replaces
-    /// it, so that a leader is never left without a snapshot.
+    /// Reports a damaged snapshot, and creates a hard link to keep the file as evidence. The file also keeps its
+    /// original name until there is a new snapshot, so that a leader is never left without a snapshot.
     fn keep_evidence(&self, path: &Path, why: &io::Error) -> io::Result<()> {
         let aside = evidence_of(path);
         self.damages.found(DataDirPart::Snapshots, format!("{why}; it is kept as {}", aside.display()));
@@ -239,7 +243,8 @@ impl SnapshotStore {
         File::open(&self.folder)?.sync_all()
     }
 
-    /// Rereads every snapshot and returns the damaged ones. `rest` receives the number of bytes read, and can abort.
+    /// Rereads every snapshot and returns the damaged ones. After each read, `rest` is called with the number of bytes
+    /// read. It can abort the check by returning an error.
     pub(crate) fn check(&self, mut rest: impl FnMut(u64) -> io::Result<()>) -> io::Result<Vec<PathBuf>> {
         let mut damaged = Vec::new();
         for path in self.files()? {
@@ -266,7 +271,7 @@ impl SnapshotStore {
         &self.damages
     }
 
-    /// Decodes a snapshot and verifies its checksum in parallel, since each is slow with many tenants.
+    /// Decodes a snapshot and verifies its checksum. The two run in parallel, because both are slow with many tenants.
     pub(crate) fn load(&self, file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
         // Keep the file from being shrunk or recycled until both readers have finished.
         let _reading = self.readers.begin(&file.path);
@@ -297,7 +302,8 @@ impl SnapshotStore {
     pub(crate) fn take_in(&self, file: &SnapshotFile, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let path = self.path_of(meta);
         if file.path != path {
-            // Open the directory before the rename, so that the caller can retry if file descriptors have run out.
+            // Open the directory before the rename. If file descriptors have run out, this then fails before anything
+            // has changed, and the caller can retry.
             let folder = File::open(&self.folder)?;
             fs::rename(&file.path, &path)?;
             folder.sync_all()?;

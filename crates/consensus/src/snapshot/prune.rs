@@ -1,8 +1,10 @@
 //! Deletes old snapshot files incrementally.
 //!
-//! A file system frees a file's blocks in one journal transaction, and every flush on that disk waits for it, including
-//! the log's. On ext4 that takes 50 to 80 ms for 100 MB. So one file is recycled for the next snapshot. Any other is
-//! unlinked at once, and shrunk in the background after its last reader has finished.
+//! A file system frees all of a file's blocks in one journal transaction. On ext4, that takes 50 to 80 ms for 100 MB.
+//! Every flush on the same disk waits for this transaction, including flushes of the Raft log.
+//!
+//! To avoid this delay, one old file is recycled for the next snapshot. Any other old file is unlinked but kept open.
+//! After its last reader has finished, it is shrunk step by step in the background.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -31,7 +33,7 @@ pub(super) struct Readers(Arc<Mutex<HashMap<PathBuf, ReaderCount>>>);
 #[derive(Default)]
 struct ReaderCount {
     readers: usize,
-    /// Files that were unlinked from this path meanwhile, to be freed after the last reader.
+    /// Files that were unlinked from this path while it had readers. They are freed when the last reader finishes.
     gone: Vec<File>,
 }
 
@@ -42,8 +44,8 @@ pub(super) struct ReaderGuard {
 }
 
 impl Readers {
-    /// Registers a reader. Call this before opening the file, because pruning unlinks first and then checks for
-    /// readers.
+    /// Registers a reader. Call this before opening the file. Pruning removes the file's name first and then checks
+    /// for readers, so it could miss a reader that registers after opening the file.
     pub(super) fn begin(&self, path: &Path) -> ReaderGuard {
         self.0.lock().entry(path.to_owned()).or_default().readers += 1;
         ReaderGuard { readers: self.clone(), path: path.to_owned() }
@@ -86,7 +88,8 @@ impl SnapshotStore {
     pub(super) fn prune(&self) -> io::Result<()> {
         let mut whole = Vec::new();
         for path in self.files()? {
-            // A damaged snapshot was kept only until it had a replacement. Its evidence link stays.
+            // A damaged snapshot can be removed now, because there is a new snapshot. The hard link that keeps the
+            // file as evidence stays.
             match is_same(&path, &evidence_of(&path))? {
                 true => fs::remove_file(&path)?,
                 false => whole.push(path),
@@ -119,7 +122,7 @@ pub(super) fn take_away(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Unlinks a file. For a large file, returns an open handle through which the caller must free it.
+/// Unlinks a file. For a large file, returns an open handle, which the caller must use to free the file's blocks.
 fn take_name(path: &Path) -> io::Result<Option<File>> {
     let is_large = fs::metadata(path)?.len() > FREED_AT_ONCE;
     let file = is_large.then(|| OpenOptions::new().write(true).open(path));
@@ -135,7 +138,8 @@ fn free(file: File) {
             tracing::warn!(%error, "cannot shrink an old snapshot gradually; freeing the rest at once");
         }
     };
-    // Polling once starts the thread, which is not awaited. If it cannot start, the whole file is freed here.
+    // Polling the future once starts the thread; nothing waits for the result. If the thread cannot start, the handle
+    // is dropped here, which frees the whole file at once.
     drop(in_background(work).now_or_never());
 }
 

@@ -42,8 +42,8 @@ impl Reader {
         Reader::begin(store, path, id, reading)
     }
 
-    /// Like `open`, without verifying the checksum. The caller must verify it, and discard what was read if it is
-    /// wrong.
+    /// Like `open`, but does not verify the checksum. The caller must verify the checksum, and discard the data if the
+    /// checksum does not match.
     pub(super) fn open_unchecked(store: &SnapshotStore, path: &Path) -> io::Result<(SnapshotMeta, Reader)> {
         let reading = store.readers.begin(path);
         Reader::begin(store, path, sum_of(path)?, reading)
@@ -71,7 +71,7 @@ impl Reader {
         Ok((meta, reader))
     }
 
-    /// The next block, or none at the end.
+    /// The next block, or `None` after the last block.
     pub(crate) fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {
         if self.ended {
             return Ok(None);
@@ -125,7 +125,7 @@ pub(super) fn sum_of(path: &Path) -> io::Result<[u8; SUM_BYTES as usize]> {
     Ok(sum)
 }
 
-/// Reads up to the first block.
+/// Reads the magic bytes and the header, and stops before the first block.
 fn read_header(store: &SnapshotStore, path: &Path, from: &mut impl Read) -> io::Result<SnapshotMeta> {
     let mut magic = [0; 8];
     from.read_exact(&mut magic)?;

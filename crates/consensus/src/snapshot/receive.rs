@@ -5,7 +5,8 @@
 //!        ▲                            │
 //!        └─ received part is kept ◄───┘ interrupted
 //! ```
-//! Only one partial snapshot is kept, for one file of one sender. A new transfer cancels the current one.
+//! A node keeps at most one partial snapshot. Only the same sender can resume the transfer, and only with the same
+//! file. A new transfer cancels the current one.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +35,7 @@ const KEPT_MAX: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TransferId {
     pub(crate) from: u64,
-    /// The file's checksum, which is unique to it.
+    /// The checksum, which identifies the file.
     pub(crate) id: Bytes,
     pub(crate) meta: SnapshotMeta,
 }

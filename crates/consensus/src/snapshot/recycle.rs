@@ -1,8 +1,9 @@
 //! Recycles an old snapshot's file: the next snapshot overwrites it.
 //!
-//! A growing file changes file system metadata, so each of its flushes waits for the journal and delays the log's
-//! flushes. Writing to preallocated space changes metadata too. Overwriting blocks that were written before needs no
-//! journal commit, and nothing has to be freed.
+//! When a file grows, its metadata changes. Each flush of such a file needs a commit of the file system's journal,
+//! which delays the flushes of the Raft log. Preallocation does not help, because writing to preallocated space
+//! changes metadata too. But overwriting existing blocks needs no journal commit. Recycling also means that the old
+//! file's blocks need not be freed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek};
@@ -11,7 +12,8 @@ use std::path::Path;
 
 use super::SnapshotStore;
 
-/// This name matches neither snapshots nor drafts, so the file survives a restart.
+/// The name of the spare file. It does not look like the name of a snapshot or a draft, so neither pruning nor the
+/// cleanup at startup deletes the file.
 const SPARE: &str = "old.spare";
 
 impl SnapshotStore {
@@ -26,7 +28,8 @@ impl SnapshotStore {
         Ok(is_kept)
     }
 
-    /// Opens the file for a draft: the spare one with its old content, or else a new one.
+    /// Opens the file for a draft. Uses the spare file, which still has its old content. If there is no spare file,
+    /// creates a new file.
     pub(super) fn file_for(&self, draft: &Path) -> io::Result<File> {
         match fs::rename(self.folder.join(SPARE), draft) {
             Ok(()) => OpenOptions::new().write(true).open(draft),

@@ -16,7 +16,8 @@ use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::threads::give_way;
 use crate::types::SnapshotMeta;
 
-/// The writer syncs and pauses after this many bytes, because the log's flushes queue behind them on the same disk.
+/// The writer syncs and pauses after this many bytes. The Raft log is on the same disk, so its flushes must wait while
+/// the snapshot's data is written.
 const BYTES_AT_ONCE: usize = 256 << 10;
 /// The bytes written between two yields of the CPU: about 0.1 ms of encoding.
 const PIECE_BYTES: usize = 32 << 10;
@@ -90,7 +91,7 @@ impl Writer {
     pub(crate) fn write_state(&mut self, state: &State) -> io::Result<()> {
         let mut pieces = BufWriter::with_capacity(PIECE_BYTES, YieldingWriter(self));
         let written = body::write(state, &mut pieces).and_then(|()| pieces.flush());
-        // Dropping the `BufWriter` itself would retry a write that has failed.
+        // Take the `BufWriter` apart. If it were simply dropped, it would flush, and so retry a write that has failed.
         drop(pieces.into_parts());
         written
     }

@@ -1,4 +1,5 @@
-//! Detects divergence: all nodes periodically hash their State at the same log index and compare.
+//! Detects divergence. Periodically, all nodes hash their State at the same log index, and the leader compares the
+//! hashes.
 //!
 //! ```text
 //! leader picks an upcoming index ─(status)─► each node clones its State there and hashes it in the background
@@ -27,17 +28,17 @@ use crate::runtime::time;
 use crate::threads;
 use crate::{Consensus, Fatal};
 
-/// How far ahead the leader picks the index, so that no node has passed it when the request arrives.
+/// The leader picks an index this many entries ahead, so that no node has passed the index when the request arrives.
 const AHEAD: u64 = 64;
 /// If nothing is applied for this long, the cluster is idle, and the nodes compare at the current index instead.
 const QUIET: Duration = Duration::from_secs(2);
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a diverged leader waits for a peer to learn of the divergence before it stops.
+/// Before a diverged leader stops, it waits up to this long for a peer to receive its report of the divergence.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 const CONDEMNED: &str = "diverged.json";
 
-/// What this node knows of the comparison that is under way.
+/// This node's data about the current comparison.
 #[derive(Clone)]
 pub(crate) struct DivergenceCheck(Arc<Inner>);
 
@@ -69,9 +70,10 @@ pub(crate) struct StateHash {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DataDirFault {
-    /// Its State differs from the other nodes' at this index.
+    /// The directory's State differs from the State of the other nodes at this index.
     Strayed(u64),
-    /// Its log once reached this index. The entries that it still has are correct.
+    /// The directory was rolled back: its log once reached this index, but now ends earlier. The remaining entries are
+    /// correct.
     RolledBack(u64),
 }
 
@@ -88,7 +90,7 @@ pub(crate) enum DivergenceOutcome {
     Same,
     /// These nodes differ from the majority.
     Odd(Vec<u64>),
-    /// The hashes differ, and none has a majority.
+    /// The hashes differ, and no hash was reported by a majority of the voters.
     Torn,
 }
 
@@ -221,8 +223,8 @@ pub(crate) fn check(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The index that a rolled-back directory's log once reached, or `None` if the directory has no marker. Fails for a
-/// diverged directory.
+/// If the directory is marked as rolled back, returns the index that its log once reached. Returns `None` if the
+/// directory has no marker. Fails if it is marked as diverged.
 pub(crate) fn rolled_back_from(folder: &Path) -> io::Result<Option<u64>> {
     let Err(refused) = check(folder) else {
         return Ok(None);
@@ -242,7 +244,8 @@ impl Consensus {
         self.compare().differed()
     }
 
-    /// Handles the leader's status: the index to hash at, and the index at which this node diverged, or 0.
+    /// Handles two fields of the leader's status. `wanted` is the index at which to hash the State. `odd_at` is the
+    /// index at which this node diverged, or 0 if the leader found no divergence on this node.
     pub(crate) fn hear_compare(&self, wanted: u64, odd_at: u64) {
         if odd_at > 0 {
             return self.compare().condemn(odd_at);
@@ -252,7 +255,8 @@ impl Consensus {
         }
     }
 
-    /// Records the age of the last divergence from a leader's status that was sent at `sent_at`.
+    /// Records when the last divergence was found. The leader's status, sent at `sent_at`, gives the age of that
+    /// divergence.
     pub(crate) fn hear_differed(&self, age_ms: Option<u64>, sent_at: Instant) {
         let at = age_ms.and_then(|ms| sent_at.checked_sub(Duration::from_millis(ms)));
         if let Some(at) = at {
@@ -309,7 +313,7 @@ impl Consensus {
                 tracing::error!(
                     index,
                     ?nodes,
-                    "these nodes' states differ from the majority's; stopping them"
+                    "the state on these nodes differs from the majority; stopping these nodes"
                 );
                 if nodes.contains(&self.node_id()) {
                     // Report the divergence to the peers before this leader stops.
@@ -328,7 +332,7 @@ impl Consensus {
         self.compare().own().filter(|mark| mark.index == index).map(|mark| mark.hash)
     }
 
-    /// The voters' hashes at an index, as far as they have been reported.
+    /// The hashes that the voters have reported so far for an index.
     fn answers(&self, index: u64) -> BTreeMap<u64, Hash> {
         let others = self.compare().0.others.lock().clone();
         let at = others.into_iter().filter(|(_, mark)| mark.index == index);

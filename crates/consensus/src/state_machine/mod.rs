@@ -34,11 +34,11 @@ const AGAIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub struct PublishedState {
     pub state: State,
-    /// Index of the last log entry in it.
+    /// The index of the last log entry that was applied to `state`.
     pub applied_index: u64,
 }
 
-/// What readers and waiters share with the state machine.
+/// The data that the state machine shares with readers and waiting tasks.
 #[derive(Clone)]
 pub(crate) struct SharedState {
     pub(crate) published: Arc<ArcSwap<PublishedState>>,
@@ -50,7 +50,7 @@ pub(crate) struct SharedState {
 pub(crate) struct AppliedProgress {
     pub(crate) index: Progress,
     pub(crate) revision: Progress,
-    /// The last revision that may mean work for an agent.
+    /// The last revision that may have changed an agent's work. See `is_same_work`.
     pub(crate) work: Progress,
 }
 
@@ -69,15 +69,15 @@ impl SharedState {
     }
 }
 
-/// Whether both States give agents the same work. An agent's orders derive from the operations and the groups, and its
-/// access derives from the principals.
+/// Whether both States give agents the same work. The operations and the groups determine an agent's orders, and the
+/// principals determine its permissions.
 fn is_same_work(before: &State, after: &State) -> bool {
     before.operations.ptr_eq(&after.operations)
         && before.groups.ptr_eq(&after.groups)
         && before.principals.ptr_eq(&after.principals)
 }
 
-/// openraft's state machine over the domain's State.
+/// Implements openraft's state machine for the domain's State.
 pub struct StateMachine {
     state: State,
     last: Option<LogId>,
@@ -127,7 +127,7 @@ impl StateMachine {
         self.compare = Some(compare);
     }
 
-    /// Skips snapshots while this disk is full, since they could not be completed.
+    /// Makes the state machine skip snapshots while this disk is full, because writing a snapshot would fail.
     pub(crate) fn stop_snapshots_on(&mut self, disk: DiskMonitor) {
         self.disk = Some(disk);
     }
@@ -151,7 +151,8 @@ impl StateMachine {
         if Mutant::ForgetRequest.is_planted() {
             entry.request = None;
         }
-        // openraft does not notice when its worker panics: the node would stay leader but never respond.
+        // Catch panics, because openraft does not notice when its worker panics. The node would stay leader but never
+        // respond.
         let applied = catch_unwind(AssertUnwindSafe(|| apply(&mut self.state, &entry)));
         if Mutant::StrayState.is_planted() && index == 30 {
             self.state.cluster.id.push('?');
@@ -166,7 +167,8 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Ends the process if the error is about a State from another release, as an unknown entry does.
+    /// Stops the node if the error means that another release wrote the State. An undecodable entry stops the node in
+    /// the same way.
     fn stop_if_unknown(&self, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::Unsupported {
             self.fatal.raise(&error.to_string());
@@ -241,8 +243,8 @@ impl RaftStateMachine<C> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // Skip the snapshot on a full disk, unless openraft forces it. It does so at startup, and panics if it gets no
-        // builder. If that forced snapshot then fails, it is retried later.
+        // Skip the snapshot on a full disk, unless `force` is set. openraft sets `force` at startup, and then panics
+        // if it gets no builder. If the forced snapshot fails, it is retried later.
         if !force && self.disk.as_ref().is_some_and(|disk| disk.health().full) {
             self.store.owe();
             return None;
@@ -289,8 +291,8 @@ impl RaftStateMachine<C> for StateMachine {
         Ok(())
     }
 
-    /// Returns the newest snapshot, having read only its header; the sender reads the rest later. This must be fast:
-    /// openraft calls it for every attempt to send a snapshot, and applies no entries until it returns.
+    /// Returns the newest snapshot. Only the header is read here; the sender reads the rest later. This method must be
+    /// fast, because openraft calls it for every attempt to send a snapshot, and applies no entries until it returns.
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<openraft::alias::SnapshotOf<C, SnapshotFile>>> {
@@ -298,9 +300,9 @@ impl RaftStateMachine<C> for StateMachine {
         let newest = runtime::spawn_blocking(move || store.newest()).await;
         match newest.map_err(io::Error::other)? {
             Ok(newest) => Ok(newest.map(|(meta, snapshot)| openraft::Snapshot { meta, snapshot })),
-            // The node is still healthy: it writes a new snapshot from the State in memory.
+            // This error need not stop the node, because it can write a new snapshot from the State in memory.
             Err(error) => {
-                tracing::warn!(%error, "the newest snapshot cannot be sent; another one is due");
+                tracing::warn!(%error, "the newest snapshot cannot be sent; a new one will be written");
                 self.store.owe();
                 let (meta, snapshot) = self.store.none();
                 Ok(Some(openraft::Snapshot { meta, snapshot }))
@@ -346,8 +348,9 @@ type Snapshot = openraft::alias::SnapshotOf<C, SnapshotFile>;
 impl RaftSnapshotBuilder<C> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    /// openraft stops a node whose snapshot fails. So after any error except a disk failure, the snapshot is marked as
-    /// overdue and an empty placeholder is returned. openraft ignores the placeholder, and the log keeps its entries.
+    /// openraft stops the node if this method returns an error, so only a disk failure is returned as an error. After
+    /// any other error, this method marks the snapshot as overdue and returns an empty placeholder. openraft ignores
+    /// the placeholder, and the log keeps its entries.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         match self.write().await {
             Err(error) if !files::has_failed(&error) => {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Above this many waiters, the cancelled ones are removed.
+/// When there are more waiters than this, a cleanup removes the cancelled waiters.
 const GIVEN_UP_MAX: usize = 4_096;
 
 /// A monotonic counter that tasks can wait on.
@@ -25,9 +25,10 @@ struct Waiters {
 }
 
 impl Progress {
-    /// Raises the counter to `at`, and wakes the waiters whose target is reached. It never decreases.
+    /// Raises the counter to `at`, and wakes the waiters whose target is reached. The counter never decreases.
     pub(crate) fn reach(&self, at: u64) {
-        // Update before locking: a waiter that registers later sees the new value, and an earlier one is woken below.
+        // Update the counter before taking the lock, so that no wakeup is lost. A waiter that registers later sees
+        // the new value. A waiter that registered earlier is woken below.
         self.reached.fetch_max(at, Ordering::SeqCst);
         let mut waiting = self.waiting.lock();
         while let Some(first) = waiting.by_goal.first_entry()
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn live_waiters_are_not_rescanned_for_each_new_one() {
+    async fn cleanup_runs_rarely_when_no_waiter_is_cancelled() {
         let progress = Progress::default();
         let mut waiting = Vec::new();
         let mut clearings = std::collections::BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Which failures stop a node, and which must not.
+//! Tests that fatal errors stop a node, and that other errors do not.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +26,7 @@ use crate::types::{SnapshotMeta, log_id};
 use crate::{AppliedSink, Fatal, NotDurable};
 use reeve_storage::envelope::EnvelopeKey;
 
-/// Small enough that the log starts a new file after a few records.
+/// The size of a log file. It is so small that the log starts a new file after a few records.
 const CHUNK_BYTES: usize = 700;
 /// Set in the child process of a test that runs itself in isolation.
 const SUBPROCESS_ENV: &str = "REEVE_TEST_ALONE";
@@ -100,8 +100,8 @@ async fn a_snapshot_is_retried_unless_the_archive_failed_permanently() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
-    // With a snapshot due after 41 entries, the retry that succeeds covers at least index 40. It need not cover all 70
-    // writes, because it may have begun before the last one.
+    // A snapshot is due after 41 entries, so the snapshot that finally succeeds covers at least index 40. It need not
+    // cover all 70 writes, because it may have begun before the last write.
     let cluster = Cluster::founded(41).await;
     let folder = cluster.folder(1).join("snapshots");
     let aside = folder.with_extension("aside");
@@ -121,8 +121,8 @@ async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 }
 
-/// The log must report this error itself. openraft would report only a generic log failure, after which the node is not
-/// restarted.
+/// The log must report this error itself, so that the exit code can allow a restart. openraft would report only a
+/// generic log failure, which counts as permanent.
 #[tokio::test]
 async fn the_log_reports_a_failure_to_create_a_file_itself() {
     for what in ["a vote", "a cut", "a commit", "a purge"] {
@@ -164,7 +164,7 @@ async fn the_node_stops_when_the_log_writer_exits() {
         std::thread::yield_now();
     }
 
-    // Hold the flush that includes the purge until another flush is queued after it.
+    // Block the flush that includes the purge. Release it only when another flush is queued after it.
     let (go, gate) = channel::<()>();
     let gate = Mutex::new(gate);
     log.tell(Arc::new(move |_, _| {
@@ -211,7 +211,7 @@ fn a_snapshot_can_be_added_after_running_out_of_file_descriptors() {
 fn an_undeletable_old_snapshot_does_not_block_new_ones() {
     let folder = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(folder.path().to_owned(), "test", EnvelopeKey::new(&[1; 32])).unwrap();
-    // A directory, so that removing it as a file fails.
+    // Create a directory with a snapshot's name. Pruning will fail when it tries to remove the directory as a file.
     std::fs::create_dir(folder.path().join("snapshot-0")).unwrap();
     for index in [10, 20, 30] {
         snapshot_at(&store, index);
@@ -260,7 +260,7 @@ async fn a_rolled_back_node_stops_and_a_lagging_one_does_not() {
     cluster.start(away).await;
     let why = cluster.end_of(away).await;
     assert!(why.contains("was rolled back") && why.contains("rejoin"), "{why}");
-    // The others go on without it.
+    // The other nodes keep working without the stopped node.
     cluster.region(leader, "after", None).await;
     assert!(cluster.ended.lock().iter().all(|(id, _)| *id == away));
 }

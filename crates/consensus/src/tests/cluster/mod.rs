@@ -1,4 +1,5 @@
-//! Tests on in-process nodes that talk over loopback, and the fixture that starts, stops and restarts those nodes.
+//! Tests with in-process nodes that communicate over loopback. This file holds the fixture that starts, stops and
+//! restarts the nodes.
 
 pub(super) mod fatal_errors;
 pub(super) mod reads;
@@ -82,7 +83,7 @@ pub(super) struct Cluster {
     addresses: BTreeMap<u64, SocketAddr>,
     pub(super) snapshot_entries: u64,
     gate: Arc<BlockingSink>,
-    /// The fatal errors by node id. In production each would have ended the process.
+    /// The fatal errors, each with its node's id. In production, a fatal error ends the process.
     pub(super) ended: Arc<parking_lot::Mutex<Vec<(u64, String)>>>,
 }
 
@@ -277,7 +278,7 @@ impl Cluster {
         self.say(1, entry(Actor::Joiner, None, redeem)).await.outcome.unwrap();
     }
 
-    /// Opens a node on its folder and address, which stay the same over restarts.
+    /// Starts a node. A restarted node gets the same folder and address as before.
     pub(super) async fn start(&mut self, id: u64) {
         let bind = self.addresses.get(&id).copied().unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let listener = TcpListener::bind(bind).await.unwrap();
@@ -338,7 +339,7 @@ impl Cluster {
         tokio::task::spawn_blocking(|| drop(runtime)).await.unwrap();
     }
 
-    /// Freezes a node for a while, with its sockets open. The returned channel receives a message when it thaws.
+    /// Freezes a node for a while, with its sockets open. The returned channel gets a message when the node resumes.
     pub(super) fn freeze(&self, id: u64, long: Duration) -> std::sync::mpsc::Receiver<()> {
         let (thawed, thaws) = std::sync::mpsc::channel();
         // The node's runtime has one thread, and this task blocks it.
@@ -347,7 +348,7 @@ impl Cluster {
             std::thread::sleep(long);
             let _ = thawed.send(());
         });
-        // The first message shows that it is frozen.
+        // The first message shows that the node is frozen.
         thaws.recv().unwrap();
         thaws
     }

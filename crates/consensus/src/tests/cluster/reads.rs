@@ -1,4 +1,4 @@
-//! The staleness that a node reports, and how many ReadIndex rounds linearizable reads take.
+//! Tests the staleness that a node reports, and the number of ReadIndex rounds that linearizable reads need.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ async fn a_thousand_readers_share_a_few_read_index_rounds() {
             assert!(!view.unwrap().stale);
         }
         let rounds = node.read_rounds() - before;
-        assert!((1..=READERS / 20).contains(&rounds), "node {id} asked {rounds} times");
+        assert!((1..=READERS / 20).contains(&rounds), "node {id} ran {rounds} rounds");
     }
     assert!(cluster.nodes[&leader].consensus.read_rounds() <= READERS / 10);
 }

@@ -1,4 +1,4 @@
-//! Which messages the other nodes accept from a removed node.
+//! Tests which messages the other nodes accept from a removed node.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +92,7 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     assert_eq!(denied.code(), Code::PermissionDenied, "the removal is committed");
     assert!(is_gone(&node));
 
-    // The leader removes itself, and leads until it has transferred leadership.
+    // The leader removes itself from the membership. It remains the leader until it has transferred leadership.
     let sole_member = BTreeMap::from([(1, BasicNode::new("n1"))]);
     let sole_member = step(3, Membership::new(vec![[1].into()], sole_member).unwrap());
     let mut farewell = tell(vec![sole_member], 3);

@@ -1,4 +1,5 @@
-//! Three nodes: forwarding, reads, leader loss, exactly-once writes, and catching up by snapshot.
+//! Tests replication among three nodes: forwarding, reads, leader loss, exactly-once writes, and catching up from a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ async fn the_leader_checks_policy_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_losing_the_leader_acknowledged_writes_survive_and_retries_apply_once() {
+async fn an_acknowledged_write_is_applied_exactly_once_despite_leader_loss() {
     let mut cluster = Cluster::of_three(1000).await;
     let first = cluster.leader().await;
     let other = if first == 1 { 2 } else { 1 };
@@ -98,7 +99,7 @@ async fn without_a_quorum_reads_are_flagged_stale_and_writes_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_behind_the_purged_log_catches_up_by_snapshot() {
+async fn a_node_that_needs_purged_entries_catches_up_from_a_snapshot() {
     let mut cluster = Cluster::of_three(20).await;
     let leader = cluster.leader().await;
     let away = if leader == 3 { 2 } else { 3 };
@@ -133,7 +134,7 @@ async fn a_graceful_stop_hands_leadership_over() {
 async fn a_graceful_stop_waits_for_an_eligible_transfer_target() {
     let cluster = Cluster::of_three(1000).await;
     let node = &cluster.nodes[&cluster.leader().await].consensus;
-    // All disks count as full until the peers report their health again.
+    // Mark all disks as full. No peer is then eligible until it reports its health again.
     for id in node.voters() {
         let (full, slow) = (true, false);
         node.disk().record_health(id, DiskHealth { full, slow });
@@ -229,8 +230,8 @@ async fn version_reports_are_accepted_only_from_the_leader() {
         false
     };
     assert!(!is_accepted(heartbeat(other, term, clock)).await, "a non-leader's report is ignored");
-    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "an old term is ignored");
-    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "an undated report is ignored");
+    assert!(!is_accepted(heartbeat(leader, term - 1, clock)).await, "a report from an old term is ignored");
+    assert!(!is_accepted(heartbeat(leader, term, 0)).await, "a report with no clock reading is ignored");
     assert!(
         !is_accepted(heartbeat(leader, term, u64::MAX)).await,
         "a report with a clock reading from another process is ignored"
@@ -239,10 +240,10 @@ async fn version_reports_are_accepted_only_from_the_leader() {
     assert!(is_accepted(heartbeat(leader, term, now)).await, "the leader's report is accepted");
 }
 
-/// Sends a leader status with fields that can stop a node permanently: first from a non-leader, then from the leader
-/// but with an impossible index.
+/// Some fields of the leader's status can stop a node permanently. This test sends two invalid status messages with
+/// such fields. The first is not from the leader. The second is from the leader, but has an impossible index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_invalid_status_message_stops_no_node() {
+async fn an_invalid_status_message_does_not_stop_a_node() {
     let cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let (hearer, other) = match leader {
@@ -293,7 +294,8 @@ async fn a_dead_node_is_not_a_transfer_target() {
     let mut cluster = Cluster::of_three(1000).await;
     let leader = cluster.leader().await;
     let mut others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    // Both followers have the whole log, and a tie goes to the highest id, so kill that one.
+    // Kill the follower that the leader would choose. Both followers have the complete log, so the leader would
+    // choose the higher id.
     let dead = others.pop().unwrap();
     cluster.kill(dead).await;
     cluster.wait_until(leader, |node| node.transfer_target() == Some(others[0])).await;
@@ -311,7 +313,7 @@ async fn a_sole_voter_is_never_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_entry_is_refused_and_many_large_ones_are_not() {
+async fn the_size_limit_applies_to_each_entry_and_not_to_a_batch() {
     let cluster = Cluster::of_three(1000).await;
     let follower = if cluster.leader().await == 1 { 2 } else { 1 };
     let region = |text: &str, bytes: usize| {
@@ -323,7 +325,7 @@ async fn an_oversized_entry_is_refused_and_many_large_ones_are_not() {
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     let all = names.iter().map(|text| cluster.say(follower, region(text, 900 << 10)));
     for response in futures::future::join_all(all).await {
-        // The domain may accept or refuse the command. What matters here is that it got a result.
+        // The state machine may accept or refuse the command. This test requires only that each proposal gets a result.
         assert!(!matches!(response.outcome, Err(Refusal::Unauthenticated(_))));
     }
     let revision = cluster.nodes[&follower].consensus.published().state.revision;

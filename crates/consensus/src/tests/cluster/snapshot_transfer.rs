@@ -1,4 +1,5 @@
-//! Snapshot transfers that are interrupted, corrupted or superseded. Writes do not wait for them.
+//! Tests snapshot transfers that are interrupted, corrupted or superseded. Also tests that snapshots do not block
+//! writes.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 use crate::{Consensus, ReadConsistency};
 
-/// Large enough for a snapshot of hundreds of blocks at the block size that tests use.
+/// The size of the test State. With the small blocks that tests use, its snapshot has hundreds of blocks.
 const STATE_BYTES: usize = 400_000;
 /// Reading a sparse file of this size takes longer than any test.
 const HOLE_BYTES: u64 = 1 << 40;
@@ -99,7 +100,7 @@ async fn carry(
     tokio::join!(forth, back).1.ok();
 }
 
-/// The snapshot store of node 1, which sends, and a running node 2, which receives.
+/// The sender (node 1) is only a snapshot store. The receiver (node 2) is a running node.
 struct Fixture {
     cluster: Cluster,
     folder: tempfile::TempDir,
@@ -251,14 +252,15 @@ async fn an_interrupted_transfer_resumes_where_it_stopped() {
     let before = way.forwarded.load(Ordering::SeqCst);
     world.send(way.address, &meta, &file).await.unwrap();
     let again = way.forwarded.load(Ordering::SeqCst) - before;
-    // Allow a tenth for framing and headers, which is far less than the part that was kept.
+    // Allow a tenth of the file's size for framing and headers. The part that was kept is much larger than that, so
+    // this check fails if the transfer starts from the beginning.
     assert!(again < all - kept + all / 10, "{again} of {all} bytes were sent, although {kept} had been kept");
     assert_eq!(world.received(), state.hash());
     assert_eq!(world.drafts().len(), 0, "a draft is left over");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
+async fn a_snapshot_with_a_corrupted_block_is_refused_and_discarded() {
     let world = Fixture::new().await;
     let (state, meta, file) = world.snapshot(50);
     let mut client = world.client().await;
@@ -281,7 +283,8 @@ async fn a_changed_block_is_refused_and_nothing_of_it_is_kept() {
     client.install_snapshot(futures::stream::iter(whole)).await.unwrap();
     assert_eq!(world.received(), state.hash());
 
-    // The sender does not read a snapshot for an unreachable peer, and does not send one that it finds damaged.
+    // Damage a snapshot. While the peer is unreachable, the sender does not even read the file. With a reachable
+    // peer, the sender finds the damage and does not send the snapshot.
     let (_, meta, file) = world.snapshot(60);
     let mut bytes = std::fs::read(&file.path).unwrap();
     bytes[STATE_BYTES / 2] ^= 4;
@@ -310,7 +313,7 @@ async fn a_new_transfer_cancels_the_current_one_and_snapshots_never_mix() {
     let mut client = world.client().await;
     let kept: u64 = all[..60].iter().map(|message| message.block.len() as u64).sum();
 
-    // A sender that stops in the middle, and does not hang up.
+    // This sender stalls in the middle of the transfer, but keeps its connection open.
     let (blocks, waiting) = mpsc::channel(64);
     let mut first = world.client().await;
     let stalled = tokio::spawn(async move {
@@ -326,7 +329,7 @@ async fn a_new_transfer_cancels_the_current_one_and_snapshots_never_mix() {
     let overtaken = stalled.await.unwrap().unwrap_err();
     assert_eq!(overtaken.code(), Code::Aborted, "{overtaken}");
 
-    // The same State in another file is another snapshot.
+    // A second file with the same State has a different snapshot id, so it cannot resume the first transfer.
     let twin = world.store.write(&meta, &state, || Ok(())).unwrap();
     let twins = messages(&world, &meta, &twin);
     assert_ne!(twins[0].snapshot_id, id);
@@ -389,7 +392,8 @@ async fn writes_do_not_wait_for_snapshots() {
     assert!(building.snapshots().is_read(), "the leader should still be reading the snapshot");
     newest.set_len(size).unwrap();
 
-    // That snapshot now counts as damaged. The next one is sent, and blocks while the follower installs it.
+    // The leader now considers that snapshot damaged, and sends a new one. The gate blocks the follower while it
+    // installs the new snapshot.
     gate.is_waited_at().await;
     for n in 0..10 {
         assert!(cluster.region(leader, &format!("sent-{n}"), None).await.outcome.is_ok());

@@ -1,4 +1,4 @@
-//! A leader whose disk stalls transfers leadership.
+//! Tests that a leader transfers leadership when its disk stalls.
 
 use std::time::Duration;
 
@@ -6,14 +6,15 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::Cluster;
 
-/// Longer than any test waits.
+/// The flush duration that the test reports to the disk monitor. It is longer than any timeout in the test.
 const STANDSTILL: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_while_preallocation_is_blocked() {
     let cluster = Cluster::of_three(1_000).await;
     let leader = cluster.leader().await;
-    // The monitor opens the newest log file to preallocate. Opening a FIFO for writing blocks, like a stalled disk.
+    // Imitate a stalled disk with a FIFO that is named like the newest log file. The disk monitor opens that file to
+    // preallocate space. The call blocks, because the FIFO has no reader.
     let last = cluster.folder(leader).join("wal/~.wal");
     mkfifoat(CWD, &last, Mode::RUSR | Mode::WUSR).unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;

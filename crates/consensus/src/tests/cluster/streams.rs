@@ -1,4 +1,4 @@
-//! A replication stream over real HTTP/2.
+//! Tests a replication stream over a real HTTP/2 connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn a_stream_stops_taking_requests_when_its_responses_are_dropped() {
     let links = PeerChannels::new(2, "test", Arc::new(PlaintextDialer));
     let client = links.client(1, &cluster.address(1).to_string(), ChannelKind::Append);
     let (requests, taken) = mpsc::channel(4);
-    // An empty request from a newer leader, which succeeds and leaves the stream open.
+    // Send an empty request as a newer leader. The request succeeds and leaves the stream open.
     let request = AppendEntriesRequest {
         vote: Vote::new_committed(9, 2),
         prev_log_id: None,

@@ -1,4 +1,5 @@
-//! Models a disk between two system calls: what is certainly durable, and what may be.
+//! Models a disk at a moment between two system calls. The model tracks which changes are certainly durable, and which
+//! a power cut could lose.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use super::trace::Syscall;
 
 const SECTOR_BYTES: usize = 512;
 
-/// A change to the data directory. Paths are relative to it.
+/// A change to the data directory. Paths are relative to that directory.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     Made {
@@ -35,7 +36,8 @@ pub(super) enum Event {
         inode: usize,
         began: usize,
     },
-    /// Earlier name changes in this directory are durable. A directory's name changes reach the disk in order.
+    /// Earlier name changes (creations, renames and removals) in this directory are durable. The model assumes that
+    /// such changes reach the disk in order.
     SyncFolder {
         path: PathBuf,
     },
@@ -105,7 +107,7 @@ impl<'a> TraceInterpreter<'a> {
                 self.events.push(Event::Made { path, inode });
                 inode
             }
-            // A folder.
+            // The call opened a directory.
             None => {
                 self.open.remove(&number);
                 return;
@@ -180,7 +182,7 @@ pub(super) struct Disk<'a> {
     events: &'a [Event],
     /// For each directory, the position in `events` of its last sync. Name changes before that are durable.
     named: BTreeMap<&'a Path, usize>,
-    /// For each inode, the trace line before which its writes are certainly durable.
+    /// For each inode, the trace line at which its last sync began. Writes that ended before that line are durable.
     synced: BTreeMap<usize, usize>,
 }
 
@@ -246,8 +248,8 @@ impl<'a> Disk<'a> {
         lost
     }
 
-    /// A file's possible content, and whether it includes every write. Each sector keeps a prefix of its unsynced
-    /// writes.
+    /// Returns one possible content of a file after a power cut, and whether that content includes every write. Each
+    /// sector keeps its unsynced writes up to a random point, and loses the later writes.
     fn content(&self, inode: usize, chance: &mut StdRng) -> (Vec<u8>, bool) {
         let durable_before = self.synced.get(&inode).copied().unwrap_or_default();
         let (mut bytes, mut unsynced) = (Vec::new(), Vec::new());

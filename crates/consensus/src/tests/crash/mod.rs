@@ -40,7 +40,7 @@ async fn acknowledged_writes_survive_a_power_cut_at_any_moment() {
     assert_eq!(acks, script::promises().len() - 1, "the trace is incomplete");
     let (failures, torn) = power_cuts(&events, POINTS).await;
     assert!(failures.is_empty(), "{} of {POINTS}: {failures:#?}", failures.len());
-    assert!(torn > POINTS / 4, "only {torn} images had lost anything");
+    assert!(torn > POINTS / 4, "only {torn} disk images lost a write");
 }
 
 /// Injects a bug by moving acknowledgements before their flushes, and checks that verification then fails.
@@ -80,7 +80,8 @@ fn traced() -> Vec<Event> {
 
 /// Simulates power cuts at random moments. Returns the failures, and the number of images that lost a write.
 async fn power_cuts(events: &[Event], points: usize) -> (Vec<String>, usize) {
-    // Cut right after a write, which can be lost, or right after an acknowledgement, which must hold.
+    // Cut the power right after a write or an acknowledgement. A write may be lost, but an acknowledged step must
+    // survive.
     let is_worth_it = |at: &usize| matches!(events[at - 1], Event::Wrote { .. } | Event::Ack(_));
     let moments: Vec<usize> = (1..=events.len()).filter(is_worth_it).collect();
     let (mut failures, mut torn) = (Vec::new(), 0);

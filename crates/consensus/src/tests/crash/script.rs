@@ -1,4 +1,5 @@
-//! The fixed workload that the child process runs on a log and its snapshots, and what must survive.
+//! The fixed workload that the child process runs on a log and its snapshots. This file also defines which data must
+//! survive a power cut after each step.
 
 use std::io::Write;
 use std::path::Path;
@@ -18,7 +19,7 @@ use crate::tests::storage::log_store::{append_all, begin_to_append};
 use crate::types::{Entry, Payload, SnapshotMeta, log_id};
 
 const STEPS: usize = 160;
-/// Small, so that the log often starts a new file.
+/// The size of a log file. It is small, so that the log often starts a new file.
 const CHUNK_BYTES: usize = 24_000;
 
 /// The state that must be durable once a step is acknowledged.
@@ -151,14 +152,15 @@ pub(super) async fn run(folder: &Path) {
                 log.purge(upto).await.unwrap();
             }
         }
-        // A single system call, so that the trace shows when the step was acknowledged.
+        // Print the line with a single system call, so that the trace shows when the step was acknowledged.
         let mut out = std::io::stdout();
         out.write_all(format!("acked {}\n", number + 1).as_bytes()).unwrap();
         out.flush().unwrap();
     }
 }
 
-/// The state that must be durable after `steps` acknowledged steps, and the next one, which may be durable already.
+/// Returns two states. The first must be durable after `steps` acknowledged steps. The second is the state after the
+/// next step, and may already be durable.
 fn promised(steps: usize) -> (DurableExpectation, DurableExpectation) {
     let all = promises();
     let next = all.get(steps + 1).unwrap_or(&all[steps]);
@@ -178,7 +180,7 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
     let purged = state.last_purged_log_id.map_or(0, |id| id.index as usize + 1);
     if covered < before.purged || covered < purged {
         return Err(format!(
-            "the snapshot covers {covered} entries, but {purged} were purged and it must cover {before}",
+            "the snapshot covers only {covered} entries (purged: {purged}; acknowledged purge: {before})",
             before = before.purged
         ));
     }
@@ -212,7 +214,9 @@ pub(super) async fn verify(folder: &Path, acked: usize) -> Result<(), String> {
         return Err(format!("the vote is for term {term}"));
     }
     if after.step == Step::AppendVote && term == after.voted && there < appended {
-        return Err(format!("the vote is durable, but only {there} of the {appended} earlier entries are"));
+        return Err(format!(
+            "the vote is durable, but only {there} of the {appended} earlier entries survived"
+        ));
     }
     Ok(())
 }

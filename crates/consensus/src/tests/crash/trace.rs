@@ -1,4 +1,5 @@
-//! Parses strace output into system calls, joining those that another thread interrupted.
+//! Parses strace output into system calls. strace splits a call into two lines if another thread makes a call in
+//! between. The parser joins these lines.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,13 +12,13 @@ pub(super) struct Syscall {
     pub(super) name: String,
     args: String,
     pub(super) returned: i64,
-    /// The lines on which it began and ended.
+    /// The trace lines on which the call began and ended.
     pub(super) began: usize,
     pub(super) ended: usize,
 }
 
 impl Syscall {
-    /// The descriptor that it works on: its number and its path.
+    /// The number and the path of the file descriptor that the call works on.
     pub(super) fn file(&self) -> (i64, PathBuf) {
         descriptor(&self.args)
     }
@@ -28,13 +29,13 @@ impl Syscall {
         (self.returned, names.into_iter().next().unwrap_or_default())
     }
 
-    /// The paths in quotes.
+    /// The call's quoted arguments, as paths.
     pub(super) fn paths(&self) -> Vec<PathBuf> {
         let text = |bytes| PathBuf::from(String::from_utf8(bytes).unwrap());
         quoted(&self.args).into_iter().map(text).collect()
     }
 
-    /// The bytes that it wrote.
+    /// The bytes that the call wrote.
     pub(super) fn data(&self) -> Vec<u8> {
         let mut all = quoted(&self.args).concat();
         all.truncate(usize::try_from(self.returned).unwrap());

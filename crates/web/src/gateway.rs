@@ -3,7 +3,8 @@
 //! ```text
 //! REST or console ─► Gateway::channel(caller) ─► admission ─► handler
 //! ```
-//! The gateway checks nothing. It attaches the credential that the caller presented, and admission verifies it.
+//! The gateway checks nothing. It attaches the caller's credential to each call, and the registry's admission
+//! middleware verifies the credential.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -15,7 +16,7 @@ use axum::response::Response;
 use axum::routing::future::RouteFuture;
 use tower::Service;
 
-/// What a caller of the web listener presented. It is not verified yet.
+/// The credential that a caller of the web listener presented. It is not verified yet.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credential {
     None,
@@ -44,7 +45,7 @@ pub struct WebCaller {
     pub address: SocketAddr,
 }
 
-/// The registry's gRPC router, admission included. Cheap to clone.
+/// The registry's gRPC router, including its admission middleware. Cheap to clone.
 #[derive(Clone)]
 pub struct Gateway {
     router: Router,
@@ -53,7 +54,7 @@ pub struct Gateway {
 impl Gateway {
     /// Wraps the router that also serves the gRPC port.
     pub fn new(router: Router) -> Gateway {
-        // `with_state` builds each handler once, instead of for every call.
+        // `with_state` makes axum build each handler once, here, instead of on every call.
         let router = router.with_state(());
         Gateway { router }
     }

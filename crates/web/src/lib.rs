@@ -15,7 +15,7 @@ pub use gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 /// The settings of a web listener.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where browsers reach it, without a final slash.
+    /// The URL at which browsers reach the listener, without a trailing slash.
     pub url: String,
     /// Whether single sign-on is set up.
     pub offers_sso: bool,

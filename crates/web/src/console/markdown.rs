@@ -6,7 +6,7 @@ use askama::Template;
 
 use super::markup::{self, Markup, text};
 
-/// Renders a link from its target and its label, as the document has them.
+/// A function that renders a link. It receives the link's target and label exactly as they are written in the document.
 pub type Linker<'a> = &'a dyn Fn(&str, &str) -> Markup;
 
 #[derive(Template)]
@@ -79,7 +79,7 @@ pub fn render(document: &str, link: Linker<'_>) -> Markup {
     element_with("article", "lang", "en", blocks)
 }
 
-/// The item's number, if its list has numbers, and its text.
+/// Parses a list item into its number and its text. A bulleted item has no number.
 fn list_item(line: &str) -> Option<(Option<&str>, &str)> {
     if let Some(item) = line.strip_prefix("- ") {
         return Some((None, item));
@@ -123,7 +123,7 @@ fn inline(mut rest: &str, link: Linker<'_>) -> Vec<Markup> {
     parts
 }
 
-/// The code, bold text or link that `from` begins with, and what follows it.
+/// Renders the code span, bold text or link at the start of `from`. Also returns the rest of `from`.
 fn span<'a>(from: &'a str, link: Linker<'_>) -> Option<(Markup, &'a str)> {
     if let Some(inner) = from.strip_prefix('`') {
         let (code, after) = inner.split_once('`')?;

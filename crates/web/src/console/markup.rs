@@ -77,18 +77,18 @@ pub fn nothing() -> Markup {
     Markup::default()
 }
 
-/// The parts that are not empty, one after the other.
+/// Joins the non-empty parts with spaces.
 pub fn join(parts: impl IntoIterator<Item = Markup>) -> Markup {
     let parts: Vec<String> = parts.into_iter().map(|part| part.0).filter(|part| !part.is_empty()).collect();
     Markup(parts.join(" "))
 }
 
-/// The parts that are not empty, one below the other.
+/// Puts each non-empty part on a line of its own.
 pub fn lines(parts: impl IntoIterator<Item = Markup>) -> Markup {
     join(parts.into_iter().map(|part| block("line", part)))
 }
 
-/// A `div` with a class of console.css; nothing if it would be empty.
+/// Wraps `body` in a `div` with a CSS class from console.css. An empty `body` renders nothing.
 pub fn block(class: &'static str, body: Markup) -> Markup {
     if body.is_empty() { body } else { element("div", class, body) }
 }
@@ -144,7 +144,7 @@ pub fn alert(body: Markup) -> Markup {
 
 /// A command line, quoted for a POSIX shell.
 pub fn command(words: &[String]) -> Markup {
-    // Quoting fails only for a NUL, which the registry accepts in no field.
+    // Quoting fails only for a NUL character, and the registry rejects NUL in every field.
     let line = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
     styled("pre", "command", &line)
 }
@@ -164,7 +164,7 @@ struct Expandable<'a> {
     body: Markup,
 }
 
-/// A title that shows its body when it is clicked.
+/// A collapsed section. Clicking the title shows the body.
 pub fn expandable(title: impl AsRef<str>, body: Markup) -> Markup {
     Markup::of(&Expandable { title: title.as_ref(), body })
 }
@@ -176,7 +176,7 @@ struct LinkTarget {
     body: Markup,
 }
 
-/// A part of a page to which a link that ends in `#id` scrolls.
+/// Gives `body` an HTML id, so that a link ending in `#id` scrolls to it.
 pub fn link_target(id: &'static str, body: Markup) -> Markup {
     Markup::of(&LinkTarget { id, body })
 }
@@ -187,7 +187,7 @@ struct Message<'a> {
     value: &'a str,
 }
 
-/// A text from the registry or an agent, as it is. These are always in English.
+/// A message from the registry or an agent, shown untranslated. Such messages are always in English.
 pub fn message(value: impl AsRef<str>) -> Markup {
     match value.as_ref() {
         "" => nothing(),
@@ -274,7 +274,7 @@ struct Section<'a> {
     body: Markup,
 }
 
-/// A card of the page's full width. `aside` stands to the right of its title.
+/// A card that spans the full width of the page. `aside` appears to the right of the title.
 pub fn section(title: impl AsRef<str>, aside: Markup, body: Markup) -> Markup {
     Markup::of(&Section { width: "full", title: title.as_ref(), aside, body })
 }
@@ -328,7 +328,7 @@ fn description_list(class: &'static str, pairs: Vec<(String, Markup)>) -> Markup
     if facts.is_empty() { nothing() } else { Markup::of(&Facts { class, facts }) }
 }
 
-/// Names and values. Those without a value are left out.
+/// A list of names with their values. A pair whose value is empty is left out.
 pub fn facts(pairs: Vec<(String, Markup)>) -> Markup {
     description_list("facts", pairs)
 }
@@ -343,7 +343,7 @@ pub fn figures(pairs: Vec<(String, Markup)>) -> Markup {
 #[template(path = "console/timeline.html")]
 pub struct Timeline {
     pub label: String,
-    /// The start and the width of each.
+    /// The start and the width of each range.
     pub ranges: Vec<(i64, i64)>,
     pub points: Vec<i64>,
 }
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_only_to_this_site() {
+    fn links_point_only_to_this_site() {
         for href in ["javascript:alert(1)", "//example.org", "https://example.org", ""] {
             assert_eq!(link(href, "label"), text("label"), "{href}");
         }

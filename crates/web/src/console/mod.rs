@@ -1,4 +1,5 @@
-//! The web console. Pages are rendered on the server from calls that the signed-in person makes through the gateway.
+//! The web console. Pages are rendered on the server. To get a page's data, the console calls the registry through the
+//! gateway, as the signed-in person.
 //!
 //! ```text
 //! request ─► SignedIn ─► Visit ─► a page or a change ─► Page ─► layout ─► security headers
@@ -156,8 +157,8 @@ fn failure(address: &Address, visit: Option<&Visit>, work: Work, status: &Status
         return Redirect::to(&Destination::parse(&address.path).after(&Notice::Ended.page())).into_response();
     }
     let mut page = Page::failed(address, status);
-    // Keep refreshing unless permission was denied. The error may be transient, as when this node has not applied a new
-    // operation yet.
+    // Keep refreshing unless permission was denied, because the error may be transient. For example, a new operation
+    // is not found until this node has applied the command that created it.
     if matches!(work, Work::Page(_)) && status.code() != Code::PermissionDenied {
         page.refresh_ms = 5_000;
     }
@@ -174,8 +175,8 @@ async fn show_sign_in(request: Request, sessions: Sessions) -> Response {
 }
 
 async fn not_found(request: Request) -> Response {
-    // The link that switches the language repeats the page's path. An unknown path may begin with `//`, which would
-    // make that a link to another site, so use `/` instead.
+    // Use `/` instead of the requested path. The link that switches the language is built from the page's path. If
+    // that path began with `//`, the link would point to another site.
     let address = Address { path: "/".to_owned(), ..address_of(&request.into_parts().0) };
     let status = Status::not_found(address.language.t("The console has no page at this address."));
     let page =

@@ -15,13 +15,13 @@ use crate::session::SIGN_OUT_PATH;
 #[derive(Debug, Default)]
 pub struct Page {
     pub title: String,
-    /// A link to the page above this one.
+    /// A link to the parent page, such as the list of groups for a group's page.
     pub parent: Markup,
     pub subtitle: Markup,
     pub buttons: Markup,
     /// Notices and sections.
     pub body: Vec<Markup>,
-    /// How often the browser fetches the page again and shows what changed. 0: never, as for forms.
+    /// How often the browser fetches the page again and shows what changed. Zero turns refreshing off. Forms use zero.
     pub refresh_ms: u32,
     pub is_narrow: bool,
     pub status: StatusCode,
@@ -46,8 +46,8 @@ impl Page {
     }
 }
 
-/// Shows the registry's message unchanged, and the error's reason for `reeve explain`. The message may name a policy or
-/// a pending approval.
+/// Shows the registry's error message unchanged. The message may name a policy or a pending approval. Also shows the
+/// error's reason code, which the user can pass to `reeve explain`.
 pub fn refusal(status: &Status) -> Markup {
     let reason = match error::info(status).reason {
         Reason::Unspecified => return markup::alert(markup::text(status.message())),

@@ -1,7 +1,9 @@
-//! Remembers the page that each recent successful form redirected to, so that a resubmitted form goes there too.
+//! Remembers the redirect target of each form that was recently submitted successfully. If the same form is submitted
+//! again, the browser is redirected to the same page.
 //!
-//! The registry's deduplication by request id is not enough. A change may remove or replace the object that the form is
-//! about, and the console would then refuse the resubmitted form before it reaches the registry.
+//! The registry deduplicates requests by their request id, but that is not enough. The first submission may remove or
+//! replace the object that the form is about. The console would then reject the second submission itself, and the
+//! registry would never see it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +33,7 @@ impl SentForms {
         sent.truncate(REMEMBERED_MAX);
     }
 
-    /// The page that this form redirected to.
+    /// The redirect target of an earlier submission with this key, if one is remembered.
     pub(super) fn next(&self, key: Key) -> Option<String> {
         let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = sent.iter().find(|(known, _)| *known == key);
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_form_of_the_same_person_is_recognized() {
+    fn only_the_same_form_from_the_same_person_is_recognized() {
         let sent = SentForms::default();
         sent.remember(Key::of("ann", "/undo", b"request_id=1"), "/operations/op_1");
         for (principal, path, form, expected) in [

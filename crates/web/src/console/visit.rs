@@ -1,4 +1,5 @@
-//! One request of a signed-in person: who they are, what they asked for, and clients that call the API as them.
+//! The context of one request from a signed-in person: their identity, the request's parameters, and a gRPC channel
+//! that calls the API on their behalf.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -18,9 +19,9 @@ use super::language::Language;
 use super::markup::{self, Markup};
 use crate::GatewayChannel;
 
-/// A section whose read takes longer is shown as not checked.
+/// The timeout of a read. If a read times out, its section of the page is shown as "not checked".
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough for the election of a new leader.
+/// The timeout of a change. It is long enough for the registry to elect a new leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The names and values of a query string or a form.
@@ -37,7 +38,7 @@ impl Parameters {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// `path` with these parameters, in which `changes` replace those of the same name.
+    /// Builds a URL from `path` and these parameters. Each entry of `changes` replaces the parameter of the same name.
     pub(super) fn href(&self, path: &str, changes: &[(&str, &str)]) -> String {
         let kept = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let kept = kept.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
@@ -45,18 +46,19 @@ impl Parameters {
     }
 }
 
-/// What a request asks for, before its session is checked.
+/// The language, path and parameters of a request. They are available without a valid session.
 #[derive(Clone, Debug)]
 pub(super) struct Address {
     pub language: Language,
     pub path: String,
     /// The value of the route's one path parameter.
     pub target: String,
-    /// The form of a POST, or else the query.
+    /// The form fields of a POST request, or the query parameters of any other request.
     pub parameters: Parameters,
 }
 
-/// One request of a signed-in person. It dereferences to their [`Language`], so that `visit.t(..)` translates.
+/// One request from a signed-in person. It dereferences to their [`Language`], so `visit.t(..)` translates a text into
+/// that language.
 pub struct Visit {
     pub(super) address: Address,
     channel: GatewayChannel,
@@ -66,7 +68,7 @@ pub struct Visit {
     /// `None` if the person's role may not read the cluster's status.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
-    /// Other people's requests that this person could decide.
+    /// The number of other people's requests that this person could approve or reject.
     pub pending_approvals: usize,
 }
 
@@ -78,20 +80,20 @@ impl Deref for Visit {
     }
 }
 
-/// The read level of every page: this node's local state. Pages therefore also work without a quorum, in which case
-/// they show a notice.
+/// The read level that every page uses. It reads this node's local state, so pages still work when the registry has no
+/// quorum. They then show a notice that the data may be out of date.
 pub fn local() -> Option<v1::ReadLevel> {
     Some(v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) })
 }
 
-/// A request that reads.
+/// Wraps a message in a request that has the timeout for reads.
 pub fn read<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(READ_TIMEOUT);
     request
 }
 
-/// A request that changes something, or its dry run.
+/// Wraps a message in a request that has the timeout for changes. Dry runs use it too.
 pub fn change<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CHANGE_TIMEOUT);
@@ -162,7 +164,8 @@ impl Visit {
         self.channel.clone()
     }
 
-    /// Whether the role allows the action. It decides only what is offered: the registry checks each call.
+    /// Whether the person's role allows the action. This only decides which pages and buttons the console offers. The
+    /// registry still authorizes each call.
     pub fn may(&self, action: Action) -> bool {
         self.actions.iter().any(|allowed| allowed == action.as_str())
     }
@@ -177,13 +180,13 @@ impl Visit {
         &self.address.target
     }
 
-    /// A field of the form or the query, without space around it; empty if it was not sent.
+    /// The trimmed value of a form field or query parameter. It is empty if the field was not sent.
     pub fn field(&self, name: &str) -> &str {
         self.field_or(name, "").trim()
     }
 
-    /// The choice that a filter's value selects, or `None` if the value is empty. An unknown value is an error, because
-    /// ignoring it would list everything.
+    /// Looks up the value of the filter parameter `name` in `choices`. Returns `None` if the value is empty. An
+    /// unknown value is an error, because ignoring it would show an unfiltered list.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Status> {
         let value = self.field(name);
         match choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(value)) {
@@ -197,17 +200,17 @@ impl Visit {
         }
     }
 
-    /// A field as it was sent, or `default` if it was not.
+    /// The untrimmed value of a field, or `default` if the field was not sent.
     pub fn field_or<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         self.address.parameters.get(name).unwrap_or(default)
     }
 
-    /// This page's address with some parameters changed. An empty value removes one.
+    /// This page's address with some parameters changed. An empty value removes the parameter.
     pub fn href_with(&self, changes: &[(&str, &str)]) -> String {
         self.address.parameters.href(&self.address.path, changes)
     }
 
-    /// Links to the first and the next page of a list whose token is the parameter `page`.
+    /// Renders links to the first page and the next page of a list. The page token goes in the query parameter `page`.
     pub fn pager(&self, next_page_token: &str) -> Markup {
         let mut links = Vec::new();
         if !self.field("page").is_empty() {
@@ -221,8 +224,8 @@ impl Visit {
         markup::block("pager", markup::join(links))
     }
 
-    /// Fails at once if there is no quorum. Call this before a call that needs the leader, which would otherwise wait
-    /// for its timeout.
+    /// Fails immediately if there is no quorum. Use this before a call that needs the leader. Without a quorum, such a
+    /// call would wait until it times out.
     pub fn require_leader(&self) -> Result<(), Status> {
         match self.has_quorum {
             true => Ok(()),
@@ -230,7 +233,8 @@ impl Visit {
         }
     }
 
-    /// A section's body, or why it could not be read. The rest of the page is still shown.
+    /// Returns a section's body. If reading the section failed, returns a "not checked" badge with the error message
+    /// instead, so that the rest of the page can still be shown.
     pub fn checked(&self, body: Result<Markup, Status>) -> Markup {
         body.unwrap_or_else(|status| {
             let label = markup::badge(markup::Tone::Neutral, self.t("not checked"));
@@ -241,7 +245,7 @@ impl Visit {
 
 #[cfg(test)]
 impl Visit {
-    /// A visit in English whose calls all fail.
+    /// An English-language visit for tests. Every API call that it makes fails.
     pub(super) fn with_role(role: reeve_domain::access::role::Role, query: &str) -> Visit {
         let caller =
             crate::WebCaller { credential: crate::Credential::None, address: ([127, 0, 0, 1], 1).into() };

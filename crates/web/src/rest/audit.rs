@@ -1,4 +1,5 @@
-//! Adds a readable `entry` to each audit record. gRPC sends only the hashed bytes, which its clients decode themselves.
+//! Adds a readable `entry` field to each audit record in a REST response. The gRPC API sends a record's content only
+//! as `canonical`, the encoded bytes that its hash covers, and gRPC clients decode those bytes themselves.
 
 use prost_reflect::DynamicMessage;
 use reeve_domain::audit;
@@ -10,15 +11,15 @@ pub(super) const ENTRY: &str = "entry";
 /// The text fields of an entry, with their descriptions.
 const TEXTS: [(&str, &str); 7] = [
     ("actor", "The principal that made the request."),
-    ("action", "What it did, such as `tenant.create`."),
-    ("resource", "What it acted on."),
+    ("action", "The action that was performed, such as `tenant.create`."),
+    ("resource", "The resource that the action was performed on."),
     ("outcome", "The result, such as `done`."),
     ("reason", "Text from the caller or the command."),
     ("request_id", "The request's `Idempotency-Key`."),
-    ("trace_id", "The trace of the request's `traceparent`."),
+    ("trace_id", "The trace id from the request's `traceparent` header."),
 ];
 
-/// `None` for a record whose layout this release does not know.
+/// Decodes a record into its `entry`. Returns `None` if this release does not know the record's layout.
 pub(super) fn entry(record: &DynamicMessage) -> Option<Json> {
     let canonical = record.get_field_by_name("canonical")?;
     let fields = audit::decode(canonical.as_bytes()?).ok()?;

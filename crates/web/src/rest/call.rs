@@ -26,9 +26,10 @@ use crate::gateway::GatewayChannel;
 pub(super) const JSON: &str = "application/json";
 pub(super) const JSON_LINES: &str = "application/x-ndjson";
 pub(super) const BINARY: &str = "application/octet-stream";
-/// Makes nginx pass each part of a response on at once.
+/// This header makes nginx forward each part of a response immediately, without buffering.
 const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
-/// The interval between keep-alives on a stream. Proxies close an idle response; nginx does so after a minute.
+/// The interval between keep-alives on a stream. Proxies close a connection whose response is idle. For example, nginx
+/// closes it after a minute.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) async fn call(
@@ -38,7 +39,7 @@ pub(super) async fn call(
 ) -> Result<Response, Status> {
     let dry_run = request.get_ref().get_field_by_name("validate_only");
     let is_dry_run = dry_run.and_then(|value| value.as_bool()) == Some(true);
-    // The registry limits its responses itself.
+    // No size limit is needed here, because the registry already limits the size of its responses.
     let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
     let path = PathAndQuery::from_static(route.rpc.path());
     let codec = DynamicCodec(route.call.output());
@@ -86,8 +87,8 @@ fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Respo
         let failed = |status| format!("{}\n", ApiError::of_call(route, status).to_json()).into_bytes();
         Ok::<_, Infallible>(text.unwrap_or_else(failed))
     });
-    // Keep-alives are spaces, which JSON allows before a value. An empty line would fail in a client that parses each
-    // line.
+    // A keep-alive is a space, because JSON allows spaces before a value. An empty line would break a client that
+    // parses each line as JSON.
     let lines = futures::stream::unfold(lines, |mut lines| async move {
         let next = tokio::time::timeout(KEEP_ALIVE, lines.next()).await;
         Some((next.unwrap_or_else(|_| Some(Ok(b" ".to_vec())))?, lines))

@@ -35,12 +35,13 @@ impl From<Status> for ApiError {
 }
 
 impl ApiError {
-    /// An error of HTTP itself, for which gRPC has no code.
+    /// An error with an explicit HTTP status. Use it for HTTP-level errors that have no gRPC code.
     pub(crate) fn with_http(http: StatusCode, status: Status) -> ApiError {
         ApiError { http, ..status.into() }
     }
 
-    /// The error of a route's call. A field that it mentions is renamed to its REST name.
+    /// Converts the error from a route's gRPC call. If the error names a field, the proto name is replaced with the
+    /// REST name.
     pub(super) fn of_call(route: &Route, status: Status) -> ApiError {
         let mut error = ApiError::from(status);
         if let Some(field) = error.metadata.get_mut("field") {
@@ -79,7 +80,8 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// The error for an unknown name in a request. Ignoring the name could turn a misspelt dry run into a real change.
+/// The error for an unknown field or parameter in a request. Unknown names are not ignored, because a request with a
+/// misspelt `dry_run` would then make a real change.
 pub(super) fn unknown_field(name: &str, what: &str, known: &[&str]) -> Status {
     let hint = match known.is_empty() {
         true => "leave it out".to_owned(),

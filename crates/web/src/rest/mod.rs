@@ -1,9 +1,11 @@
-//! The REST API: one transcoder for every call, driven by the descriptors and the route table.
+//! The REST API. A single transcoder converts all REST requests to gRPC calls, using the protobuf descriptors and the
+//! route table.
 //!
 //! ```text
 //! route ─► bearer token ─► body within limits ─► request message ─► gateway (admission, handler) ─► JSON
 //! ```
-//! It never reads a cookie, so another site cannot make a browser call it as the user.
+//! The REST API never reads cookies. Another site therefore cannot use a signed-in user's browser to call the API as
+//! that user.
 
 mod audit;
 mod call;
@@ -47,12 +49,12 @@ use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 pub use docs::{openapi, postman_collection};
 pub(crate) use error::ApiError;
 
-/// How many bodies over `SMALL_BYTES_MAX` are received at once.
+/// The maximum number of bodies larger than `SMALL_BYTES_MAX` that are received concurrently.
 const LARGE_BODIES_MAX: usize = 16;
-/// A schema push lists every file of a channel, so its body may be this many times larger than others.
+/// A schema push lists every file of a channel, so the size limit of its body is multiplied by this factor.
 const PUSH_FACTOR: usize = 4;
-/// A body with masking rules may be this many times larger than others. The rules name every column, and are three
-/// times as large in JSON as in protobuf.
+/// The size limit of a body with masking rules is multiplied by this factor. The rules name every column, and are
+/// three times as large in JSON as in protobuf.
 const RULES_FACTOR: usize = 10;
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi().to_string());
@@ -79,7 +81,7 @@ pub fn router(gateway: Gateway, limits: BodyLimits) -> Router {
         .with_state(Arc::new(transcoder))
 }
 
-/// The call that serves a method and a path.
+/// The gRPC call that serves an HTTP method and path.
 pub fn call_at(method: &Method, path: &str) -> Option<Rpc> {
     route::find(method, path).ok().map(|(route, _)| route.rpc)
 }
@@ -140,14 +142,15 @@ impl Transcoder {
         }
         let called = call::call(route, channel, request).await;
         let mut response = called.unwrap_or_else(|status| ApiError::of_call(route, status).into_response());
-        // A caller who sent no key needs the generated one to retry a change whose outcome is unknown.
+        // Return the idempotency key. If the caller sent no key, the transcoder generated one, and the caller needs
+        // it to retry a change whose outcome is unknown.
         if let Some(key) = key {
             response.headers_mut().insert("idempotency-key", key);
         }
         Ok(response)
     }
 
-    /// Receives the body. A large body is read only if the token is valid, and only a few are read at a time.
+    /// Receives the body. A large body is read only if the token is valid. Only a few large bodies are read at a time.
     async fn receive(
         &self,
         route: &Route,
@@ -199,7 +202,8 @@ fn check_content_type(headers: &HeaderMap, body: &[u8]) -> Result<(), ApiError> 
     Err(ApiError::with_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, status))
 }
 
-/// If the call takes only a tenant's id and the path has a slug, replaces the slug with the id.
+/// Some calls accept a tenant's id but not its slug. If the path of such a call has a slug, replaces the slug with the
+/// id.
 async fn replace_slug(
     route: &Route,
     message: &mut DynamicMessage,

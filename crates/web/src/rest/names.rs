@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor};
 
-/// Plain REST names for proto names that cannot change. A row applies to every full name that ends with its first
-/// value.
+/// Clearer REST names for proto names that cannot be changed. Each row is (proto name, REST name). A row applies to
+/// every fully qualified name that ends with the row's proto name.
 #[rustfmt::skip]
 const RENAMES: &[(&str, &str)] = &[
     ("validate_only", "dry_run"),
@@ -52,8 +52,9 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
-/// The one field that REST omits. A request that named a revision that never arrives would hang, and then look like a
-/// failure of the node. A caller that must see its own changes can use a linearizable read instead.
+/// The only field that REST omits. If a caller asked for a revision that the node never reaches, the request would
+/// hang until it timed out, and the node would seem to have failed. A caller that must see its own changes can use a
+/// linearizable read instead.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 
 /// The descriptors of the protos, with their comments.
@@ -92,7 +93,7 @@ pub(super) fn of(full_name: &str) -> &'static str {
     NAMES.get(full_name).map_or("", String::as_str)
 }
 
-/// Whether REST has this field of the protos.
+/// Whether the REST API exposes this proto field.
 pub(super) fn is_offered(field: &FieldDescriptor) -> bool {
     field.full_name() != NOT_OFFERED
 }
@@ -102,7 +103,8 @@ fn renamed(full: &str) -> Option<&'static str> {
     RENAMES.iter().find(|(old, _)| applies(old)).map(|(_, new)| *new)
 }
 
-/// `STATE_ACTIVE` is `active`. Error reasons stay in upper case, as everywhere else.
+/// The REST name of an enum value. For example, `STATE_ACTIVE` becomes `active`. Error reasons stay in upper case, as
+/// they are in the rest of Reeve.
 fn value_name(kind: &EnumDescriptor, name: &str) -> String {
     let prefix = format!("{}_", words(kind.name()).join("_").to_uppercase());
     let short = name.strip_prefix(&prefix).unwrap_or(name);
@@ -112,7 +114,7 @@ fn value_name(kind: &EnumDescriptor, name: &str) -> String {
     }
 }
 
-/// The lower-case words of a name in any style.
+/// Splits a name into lower-case words. The name may be in camel case or snake case.
 pub(super) fn words(name: &str) -> Vec<String> {
     let mut spaced = String::new();
     let mut previous = ' ';
@@ -126,8 +128,8 @@ pub(super) fn words(name: &str) -> Vec<String> {
     spaced.split_whitespace().map(str::to_lowercase).collect()
 }
 
-/// Rewrites a comment of the protos to use REST names. A name that is also an ordinary word is replaced only between
-/// backquotes.
+/// Rewrites a proto comment to use REST names. A one-word name such as `turn` may also be an ordinary word, so it is
+/// replaced only between backticks.
 pub(super) fn in_text(text: &str) -> String {
     let mut text = text.replace("request_id", "Idempotency-Key");
     for (old, new) in RENAMES {
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn renames_give_no_two_fields_one_name() {
+    fn field_names_stay_unique_after_renaming() {
         for message in POOL.all_messages() {
             let names: std::collections::HashSet<_> = message.fields().map(|f| of(f.full_name())).collect();
             assert_eq!(names.len(), message.fields().count(), "{}", message.full_name());

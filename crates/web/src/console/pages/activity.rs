@@ -12,10 +12,10 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, code, join, lines, muted, nothing, table, text};
 use crate::console::visit::Visit;
 
-/// How long the registry waits for the agents, which receive requests only once a second. It then returns the responses
-/// that have arrived.
+/// How long the registry waits for the agents, which poll for requests only once a second. After this timeout, the
+/// registry returns the responses that have arrived.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// The maximum number of statements and of tables. `reeve tenant activity` lists more.
+/// The page shows at most this many statements and this many tables. `reeve tenant activity` lists more.
 const ROWS_MAX: usize = 10;
 
 /// The sections of a tenant's page that are filled from one request to its agents.
@@ -54,7 +54,7 @@ pub async fn get(visit: &Visit, tenant_id: &str) -> Result<Vec<v1::MemberActivit
     Ok(response.into_inner().members)
 }
 
-/// A notice that a member was not checked; nothing if `why` is empty.
+/// Renders a notice that a member was not checked. Renders nothing if `why` is empty.
 pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str) -> Markup {
     match why {
         "" => nothing(),
@@ -62,7 +62,7 @@ pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str)
     }
 }
 
-/// A statement, from which the agent has removed the values.
+/// Renders an SQL statement, and truncates it if it is long. The agent has already removed its literal values.
 pub fn statement(sql: &str) -> Markup {
     const CHARACTERS_MAX: usize = 400;
     let shown = match sql.char_indices().nth(CHARACTERS_MAX) {
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_checked_is_never_shown_as_empty() {
+    fn an_unchecked_section_is_never_shown_as_empty() {
         let visit = Visit::with_role(Role::Operator, "");
         let silent = v1::MemberActivity { error: "the reason".to_owned(), ..Default::default() };
         let partial = v1::MemberActivity {

@@ -18,12 +18,12 @@ use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
 const PAGE_SIZE: usize = 100;
-/// The most rows on a tenant's or a group's page.
+/// The maximum number of alerts on a tenant's or a group's page.
 const SECTION_ROWS_MAX: usize = 10;
-/// The most tenants that one row links to. The alert's message gives the number of the others.
+/// The maximum number of tenants that one row links to. The alert's message says how many more tenants there are.
 const TENANT_LINKS_MAX: usize = 10;
 
-/// Alerts cover the whole fleet, so a person who is limited to some tenants sees none.
+/// Alerts cover the whole fleet, so they are hidden from a person whose access is limited to some tenants.
 pub(super) fn are_visible(visit: &Visit) -> bool {
     visit.may(Action::ReadAlert) && visit.sees_fleet()
 }
@@ -76,13 +76,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// The section of open alerts that may affect a tenant. Nothing if there are none.
+/// The section that lists the open alerts that may affect a tenant. It is omitted if there are no such alerts.
 pub(super) async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> Markup {
     let request = v1::ListAlertsRequest { tenant: tenant.id.clone(), ..Default::default() };
     section(visit, request, ("tenant", &tenant.slug)).await
 }
 
-/// The section of open alerts about a group or its members. Nothing if there are none.
+/// The section that lists the open alerts about a group or its members. It is omitted if there are no such alerts.
 pub(super) async fn of_group(visit: &Visit, group: &v1::Group) -> Markup {
     let request = v1::ListAlertsRequest { group: group.name.clone(), ..Default::default() };
     section(visit, request, ("group", &group.name)).await
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_links_to_the_fix_and_offers_only_what_the_role_may_do() {
+    fn an_alert_row_links_to_related_pages_and_offers_only_permitted_actions() {
         let open = v1::Alert {
             id: "a_1".into(),
             kind: "LongTransaction".into(),

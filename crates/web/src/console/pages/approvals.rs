@@ -1,4 +1,5 @@
-//! Lists the requests that wait for a second person's approval, and those that were decided recently.
+//! The approvals page. It lists requests that are waiting for a second person's approval, and recently decided
+//! requests.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;

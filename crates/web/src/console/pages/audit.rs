@@ -1,4 +1,5 @@
-//! The audit page: searches the registry's and the databases' audit logs, newest first, and lists the audit stores.
+//! The audit log page. It searches the audit logs of the registry and of the databases, and shows the newest records
+//! first. It also lists the audit stores.
 
 use reeve_convert::audit_event::event_from_wire;
 use reeve_convert::time;
@@ -32,7 +33,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     ];
     let filters = form::filters("/audit", &fields, &visit.t("Search"));
     let mut body = vec![filters, markup::block("card", found)];
-    // Ignore an error here: the search already shows the refusal to a caller without permission.
+    // Ignore an error here. If the caller lacks permission, the search above has already shown that error.
     body.extend(stores(visit).await.ok());
     Ok(Page { refresh_ms: 15_000, ..Page::live(visit.t("Audit log"), body) })
 }
@@ -73,8 +74,8 @@ async fn stores(visit: &Visit) -> Result<Markup, Status> {
     Ok(markup::section(visit.t("Audit stores"), markup::nothing(), join(parts)))
 }
 
-/// A table of a tenant's newest records in the registry's log. Routine records from programs would crowd out the
-/// changes, so they are shown only if there are no others.
+/// A table of a tenant's newest records in the registry's audit log. Routine records (step reports and credential
+/// reads) would crowd out the records of changes, so routine records are shown only if there are no other records.
 pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<Markup, Status> {
     let request = v1::TailRecordsRequest {
         shard: tenant.to_owned(),

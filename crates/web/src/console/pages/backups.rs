@@ -1,4 +1,5 @@
-//! What can be restored of one tenant: a timeline of its backups and of the times that its WAL archive covers.
+//! Shows the points to which a tenant can be restored, as a timeline of its backups and of the periods that its WAL
+//! archive covers.
 
 use reeve_domain::access::role::Action;
 use reeve_domain::backup::kept_database;
@@ -14,7 +15,7 @@ use crate::console::markup::{
 };
 use crate::console::visit::{Visit, local, read};
 
-/// The backups in the table. The timeline and the restore form have all of them.
+/// The maximum number of backups in the table. This limit does not apply to the timeline or the restore form.
 const ROWS_MAX: usize = 8;
 
 pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse, Status> {
@@ -22,13 +23,13 @@ pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse
     Ok(BackupServiceClient::new(visit.channel()).list_backups(read(request)).await?.into_inner())
 }
 
-/// The database that an undo would bring back: the last that was replaced.
+/// The most recently replaced database. An undo would bring this database back.
 pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedDatabase> {
     list.summary.as_ref()?.replaced.first()
 }
 
-/// Offers to undo the tenant's last restore. A database that a move left on another group cannot be brought back this
-/// way.
+/// Offers to undo the tenant's last restore. There is no button if the replaced database is on another group, as it is
+/// after a move, because an undo cannot bring such a database back.
 pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
     let is_here =
         |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
@@ -133,8 +134,8 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
     ]
 }
 
-/// Builds a timeline from the earliest time to `now`, and also returns that earliest time. `None` if there are no
-/// times.
+/// Builds a timeline that runs from the earliest range or point to `now`. Returns its start time and the timeline, or
+/// `None` if there are no ranges and no points.
 fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> Option<(i64, Timeline)> {
     let start = ranges.iter().map(|range| range.0).chain(points.iter().copied()).min()?;
     let position = |time: i64| ((time - start) * 100 / (now - start).max(1)).min(100);
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_timeline_shows_gaps_and_survives_a_clock_that_is_behind() {
+    fn the_timeline_shows_gaps_and_clamps_future_times() {
         let (start, shown) =
             timeline(String::new(), &[(100, 125), (150, 150)], &[100, 200, 900], 200).unwrap();
         assert_eq!((start, shown.ranges, shown.points), (100, vec![(0, 25), (50, 1)], vec![0, 100, 100]));

@@ -5,7 +5,7 @@ use reeve_proto::v1;
 use crate::console::markup::{self, Markup, expandable, join, nothing, paragraph, snippet};
 use crate::console::visit::Visit;
 
-// A slug has only lower-case letters, digits and hyphens, so it needs no quoting in any of these.
+// A slug has only lower-case letters, digits and hyphens, so it needs no quoting in any of these snippets.
 const PSQL: &str = "reeve psql {slug} --read-only --reason 'why you need it'";
 const URL: &str = r#"export DATABASE_URL="$(reeve url {slug})""#;
 const NESTJS: &str = r#"import { ReeveModule } from "@reeve/client/nestjs";
@@ -80,7 +80,7 @@ mod tests {
 
     /// The clients' tests run the examples in their manuals, so snippets that match the manuals are known to work.
     #[test]
-    fn imports_and_addresses_are_those_of_the_manuals() {
+    fn imports_and_addresses_in_snippets_match_the_manuals() {
         let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");
         for (source, page) in [
             (NESTJS, "node.md"),

@@ -1,4 +1,4 @@
-//! An external group's server and agents, and the features that it supports.
+//! Shows an external group's server and agents, and the features that the group supports.
 
 use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1::{self, feature_support::Level};
@@ -13,7 +13,7 @@ pub fn obstacle(group: &v1::Group, feature: Feature) -> Option<&str> {
     matches!(row.level(), Level::Unavailable | Level::Providers).then_some(row.reason.as_str())
 }
 
-/// The server, and a tile for each agent.
+/// Renders the server's details, and a tile for each agent.
 pub(super) fn picture(visit: &Visit, group: &v1::Group, server: &v1::ExternalServer) -> Markup {
     let address = |endpoint: Option<&v1::Endpoint>| {
         endpoint.map_or_else(nothing, |endpoint| code(format!("{}:{}", endpoint.host, endpoint.port)))

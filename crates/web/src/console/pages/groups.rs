@@ -21,22 +21,22 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// The page is small, because each group on it costs two calls to the leader.
+/// The number of groups per page. It is small, because each group shown costs two calls to the leader.
 const PAGE_SIZE: u32 = 12;
 
-/// A group, with the status that only the leader has.
+/// A group with its replication status and usage, which only the leader can report.
 struct Observed {
     group: v1::Group,
     replication: Result<v1::ReplicationStatus, Status>,
     usage: Option<v1::GetGroupUsageResponse>,
 }
 
-/// The group that the path names.
+/// Fetches the group that is named in the URL path.
 pub async fn get(visit: &Visit) -> Result<v1::Group, Status> {
     named(visit, visit.target()).await
 }
 
-/// The group that a tenant is on. It is empty for a person who may not read groups.
+/// Fetches the group that a tenant is on. Returns an empty `Group` if the person may not read groups.
 pub async fn of_tenant(visit: &Visit, tenant: &v1::Tenant) -> v1::Group {
     let name = tenant.placement.as_ref().map_or("", |placement| placement.group.as_str());
     named(visit, name).await.unwrap_or_default()
@@ -163,7 +163,8 @@ async fn observe(visit: &Visit, group: v1::Group) -> Observed {
     }
 }
 
-/// Why a group is at risk, from its members' states and the open alerts about the group or its members.
+/// Lists the reasons why a group is at risk. They come from the state of the group and its members, and from the open
+/// alerts about them.
 pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> Vec<String> {
     let mut risks = Vec::new();
     if group.fenced {
@@ -269,7 +270,8 @@ fn tile(
         facts.push((visit.t("Disks"), text(visit.t("not checked"))));
     }
     if !is_primary {
-        // Show the lag only if a primary reports. Otherwise it would be measured against an outdated WAL position.
+        // Show the lag only if a member currently reports as the primary. Otherwise the lag would be measured against
+        // an outdated WAL position.
         let mut all = observed.replication.iter().flat_map(|status| &status.members);
         let has_primary = all.any(|other| other.role() == MemberRole::Primary);
         let lag = replication.and_then(|replication| replication.lag_bytes.filter(|_| has_primary));
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn risks_name_members_and_alerts_of_this_group_only() {
+    fn risks_include_only_the_members_and_alerts_of_this_group() {
         let alert = |group: &str| v1::Alert {
             subject: "g".to_owned(),
             group: group.to_owned(),

@@ -11,7 +11,7 @@ use crate::console::visit::{Visit, read};
 /// The maximum number of rows in the table. Damaged databases come first.
 const ROWS_MAX: usize = 20;
 
-/// Shows the number of databases in each state, and lists those that are not intact.
+/// Shows the number of databases in each state, and lists the databases that are damaged or not checked.
 pub(super) async fn of_group(visit: &Visit, group: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::GetIntegrityRequest { group: group.to_owned(), ..Default::default() };

@@ -1,4 +1,4 @@
-//! Maintenance runs: their list, each run's tenants, and a tenant's latest runs.
+//! Shows maintenance runs: the list of all runs, a page for each run, and the latest runs on a tenant's page.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -16,7 +16,7 @@ use crate::console::visit::{Visit, local, read};
 /// The maximum number of runs on a tenant's page.
 const LATEST_MAX: usize = 3;
 
-/// The run that the path names.
+/// Fetches the maintenance run that is named in the URL path.
 pub async fn get(visit: &Visit) -> Result<v1::Maintenance, Status> {
     let request = v1::GetMaintenanceRequest { maintenance: visit.target().to_owned(), read: local() };
     let mut client = MaintenanceServiceClient::new(visit.channel());
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_buttons_of_a_maintenance_run_follow_its_state_and_the_role() {
+    fn the_buttons_of_a_maintenance_run_depend_on_its_state_and_the_role() {
         for (role, state, expected) in [
             (Role::Operator, State::Running, "cancel"),
             (Role::Operator, State::Failed, "retry"),

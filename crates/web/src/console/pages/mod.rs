@@ -39,14 +39,14 @@ pub(super) type Build = for<'a> fn(&'a Visit) -> BoxFuture<'a, Result<Page, Stat
 #[derive(Clone, Copy)]
 pub(super) struct PageRoute {
     pub path: &'static str,
-    /// Without this permission the page is refused, and is not in the menu.
+    /// The required permission. A person who lacks it cannot open the page, and does not see it in the menu.
     pub needs: Action,
     pub menu_label: Option<&'static str>,
     pub build: Build,
 }
 
-/// Every page, in the order of the menu. To add one, write an `async fn(&Visit) -> Result<Page, Status>` from the pieces
-/// in `markup`, add a row here, and add its texts to `vi.tsv`.
+/// Every page, in menu order. To add a page, write an `async fn(&Visit) -> Result<Page, Status>` that builds it from
+/// the pieces in `markup`. Then add a row here, and add the page's texts to `vi.tsv`.
 pub(super) fn all() -> Vec<PageRoute> {
     vec![
         page("/", Action::KnowSelf, |visit| Box::pin(overview::page(visit))).in_menu("Overview"),

@@ -92,8 +92,8 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
     ]
 }
 
-/// The button that requests the switch. It remains after a request, so that the user can ask again with the option to
-/// end long transactions.
+/// The button that asks an online move or import to switch the tenant to the new database. The button stays visible
+/// after a request, so that the user can ask again with the option to end long transactions.
 fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
     let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);

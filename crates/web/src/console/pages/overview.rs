@@ -1,4 +1,4 @@
-//! The overview: what needs attention, most urgent first.
+//! The overview page. It lists the problems that need attention, most urgent first.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -17,15 +17,16 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// The most rows of one section.
+/// The maximum number of rows in one section.
 const ROWS_MAX: usize = 20;
-/// The limit on listed tenants with lock waits. It is higher than `ROWS_MAX` because no other page lists them.
+/// The maximum number of rows in the section of tenants that are waiting for locks. It is higher than `ROWS_MAX`
+/// because no other page lists these tenants.
 const WAITING_MAX: usize = 200;
 
-/// A section's rows, and how many things it found.
+/// A section's rendered rows, and the number of items that were found for it.
 struct Findings {
     count: usize,
-    /// There are, or may be, more than `count`.
+    /// Whether the real number of items may be higher than `count`.
     has_more: bool,
     body: Markup,
 }
@@ -68,7 +69,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// Lays out a summary with one count for each section, and then the sections. Those that found nothing come last.
+/// Lays out a summary with one count for each section, and then the sections. Empty sections come last.
 fn arrange(visit: &Visit, sections: Vec<(String, Tone, Result<Findings, Status>)>) -> Vec<Markup> {
     if sections.is_empty() {
         return vec![markup::empty(visit.t("Your role has access to none of the console's pages."))];

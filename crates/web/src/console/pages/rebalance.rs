@@ -1,4 +1,4 @@
-//! The moves that would even out the groups' size and load.
+//! The rebalance page. It proposes tenant moves that would even out size and load across the groups.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -14,7 +14,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, read};
 
-/// The button on the list of groups that links to this page.
+/// The button that links to this page. It appears on the list of groups.
 pub(super) fn button(visit: &Visit) -> Markup {
     match visit.may(Action::ReadTenant) && visit.sees_fleet() {
         true => markup::button(Emphasis::Plain, "/rebalance", visit.t("Rebalance")),
@@ -22,8 +22,8 @@ pub(super) fn button(visit: &Visit) -> Markup {
     }
 }
 
-/// The page does not refresh itself: a plan is expensive for the leader to compute, and should not change while it is
-/// read.
+/// The page does not refresh itself, because a plan is expensive for the leader to compute. Also, the plan should not
+/// change while the user is reading it.
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     visit.require_leader()?;
     let region = visit.field("region");

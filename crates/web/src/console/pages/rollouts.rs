@@ -1,4 +1,4 @@
-//! Rollouts: their waves, and each failed tenant with its error.
+//! The list of rollouts, and the page that shows one rollout's waves and each failed tenant's error.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -14,7 +14,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// The rollout that the path names.
+/// Fetches the rollout that is named in the URL path.
 pub async fn get(visit: &Visit) -> Result<v1::Rollout, Status> {
     let request = v1::GetRolloutRequest { rollout: visit.target().to_owned(), read: local() };
     let response = MigrationServiceClient::new(visit.channel()).get_rollout(read(request)).await?;
@@ -151,7 +151,8 @@ fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
     };
     let first = match rollout.state() {
         State::Running => button(Emphasis::Plain, "pause", visit.t("Pause")),
-        // An `exec` rollout is resumed by the operator's own command, and has no down scripts.
+        // An `exec` rollout runs an external migration command from the operator's CLI, so the console cannot resume
+        // it. It also has no down scripts, so it gets no rollback button below.
         State::Paused if !rollout.exec => button(Emphasis::Primary, "resume", visit.t("Resume")),
         _ => nothing(),
     };
@@ -202,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_buttons_follow_the_state_and_the_role() {
+    fn the_buttons_depend_on_the_state_and_the_role() {
         for (role, state, exec, rolling_back, expected) in [
             (Role::Operator, State::Running, false, false, "pause rollback"),
             (Role::Operator, State::Running, false, true, "pause"),

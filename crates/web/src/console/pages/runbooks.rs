@@ -1,6 +1,7 @@
 //! Shows the runbooks of `docs/runbooks`. They are compiled into the program, so they need no internet access.
 //!
-//! A runbook covers one symptom. Each alert has a page that only links to its section of a runbook.
+//! A runbook covers one symptom, and has a section for each related alert. Each alert also has a stub page, which
+//! contains only a link to that section.
 
 use tonic::Status;
 
@@ -13,7 +14,8 @@ use crate::console::visit::Visit;
 const RUNBOOKS: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/runbooks.rs"));
 const INDEX: &str = "README";
 
-/// The runbook that the path names, with or without `.md`, or else the list of all.
+/// Shows the runbook that is named in the URL path, with or without `.md`. If the path has no name, shows the index of
+/// runbooks.
 pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
     let wanted = match visit.target().trim_end_matches(".md") {
         "" => INDEX,
@@ -35,8 +37,8 @@ pub(super) fn page(visit: &Visit) -> Result<Page, Status> {
     })
 }
 
-/// The name and text of the page to show. An alert's name resolves to the runbook for its symptom, with a link to the
-/// alert's section.
+/// Returns the name, text and subtitle of the page to show. If `wanted` is an alert's name, the page is the runbook
+/// that covers the alert, and the subtitle links to the alert's section.
 fn resolve(wanted: &str) -> Option<(&'static str, &'static str, Markup)> {
     let (name, document) = find(wanted)?;
     let Some(target) = forwards_to(document) else {
@@ -50,7 +52,8 @@ fn find(wanted: &str) -> Option<(&'static str, &'static str)> {
     RUNBOOKS.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).copied()
 }
 
-/// The link's target, if the page is only a title and `See [label](target).`
+/// If the document is a stub page, returns the target of its link. A stub page has only a title and the line `See
+/// [label](target).`
 fn forwards_to(document: &str) -> Option<&str> {
     let (_, body) = document.split_once('\n')?;
     let (_, rest) = body.strip_prefix("See [")?.split_once("](")?;
@@ -63,8 +66,8 @@ fn render(name: &str, document: &str) -> Markup {
     markdown::render(document, &linker)
 }
 
-/// Renders a link in the runbook `from`. The console serves only runbooks, so a link to any other page of the manual is
-/// shown as text, followed by that page's path.
+/// Renders a link that appears in the runbook named `from`. The console serves only the runbooks, not the rest of the
+/// manual. A link to any other page is therefore shown as text, followed by that page's path.
 fn reference(from: &str, target: &str, label: &str) -> Markup {
     let (file, _) = target.split_once('#').unwrap_or((target, ""));
     let plain = label.replace('`', "");
@@ -93,14 +96,14 @@ mod tests {
 
     #[test]
     fn every_alert_url_shows_a_runbook_that_covers_the_alert() {
-        // The registry's tests check that each Prometheus rule has such a page.
+        // The registry's tests check that each Prometheus alert rule has a page in `docs/runbooks`.
         let pages = RUNBOOKS.iter().map(|(name, _)| *name);
         let alerts = pages.filter(|name| *name != INDEX && name.starts_with(char::is_uppercase));
         for alert in alerts.chain(Kind::ALL.map(Kind::name)) {
             let (name, document, section) = resolve(alert).expect(alert);
             let section = section.to_string();
             assert!(section.contains(&format!("/runbooks/{name}#")), "{alert}");
-            // The runbook's table of alerts has the same link.
+            // The link to the alert's section must also appear in the runbook's own table of alerts.
             let html = render(name, document).to_string();
             assert!(html.contains(&section), "{name} lacks {section}");
         }
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pages_of_the_manual_are_named_by_their_path() {
+    fn links_to_other_pages_of_the_manual_are_shown_as_paths() {
         for (target, expected) in [
             ("other.md#fix", "href=\"/runbooks/other#fix\""),
             ("#fix", "href=\"/runbooks/this#fix\""),

@@ -1,4 +1,4 @@
-//! A tenant's database sessions, and which of them block the others.
+//! Lists a tenant's database sessions, and shows which sessions block others.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,9 +15,10 @@ use crate::console::markup::{
 };
 use crate::console::visit::Visit;
 
-/// The maximum rows for each member, unless the user asks for all.
+/// The maximum number of sessions shown for each member, unless the user asks to see all sessions.
 const ROWS_MAX: usize = 15;
-/// The most notices above the table. Each is about a root blocker: a session that blocks others but waits for none.
+/// The maximum number of notices above the table. Each notice is about a root blocker, which is a session that blocks
+/// other sessions and is not blocked itself.
 const NOTICES_MAX: usize = 3;
 
 pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActivity]) -> Markup {
@@ -46,8 +47,8 @@ impl Ranked<'_> {
     }
 }
 
-/// Root blockers come first, then the sessions that wait. Each group is sorted by the number of sessions blocked,
-/// highest first.
+/// Sorts the sessions: root blockers first, then waiting sessions, then the rest. Within each category, the session
+/// that blocks the most sessions comes first.
 fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
     let ranked =
         sessions.iter().map(|session| Ranked { session, waiters: count_waiters(sessions, session.pid) });
@@ -57,9 +58,10 @@ fn rank(sessions: &[DatabaseSession]) -> Vec<Ranked<'_>> {
     ranked
 }
 
-/// How many sessions wait for this one, directly or indirectly.
+/// Counts the sessions that wait for the session `pid`, directly or indirectly.
 pub fn count_waiters(sessions: &[DatabaseSession], pid: u32) -> usize {
-    // In a deadlock the waits form a cycle, until PostgreSQL breaks it.
+    // The set counts each session only once. This matters in a deadlock, where the waits form a cycle until
+    // PostgreSQL breaks it.
     let mut found = BTreeSet::from([pid]);
     loop {
         let before = found.len();
@@ -91,7 +93,7 @@ pub fn length(visit: &Visit, ms: u64) -> String {
     visit.length((ms / 1_000) as i64)
 }
 
-/// A start time as links and forms carry it; empty if it is not known.
+/// Formats a start time for a link or a form field, in microseconds. The string is empty if the time is unknown.
 pub fn start_field(start: Option<prost_types::Timestamp>) -> String {
     let micros = start.as_ref().and_then(time::micros);
     micros.map(|micros| micros.to_string()).unwrap_or_default()
@@ -188,8 +190,8 @@ impl Sessions<'_> {
         ]
     }
 
-    /// The first few sessions that this one waits for. The list can be long, because a session in a lock queue waits
-    /// for all those ahead of it.
+    /// Names the first few sessions that `session` waits for. The full list can be long, because a session in a lock
+    /// queue waits for all the sessions ahead of it.
     fn blockers(&self, session: &DatabaseSession) -> String {
         const NAMED_MAX: usize = 3;
         let name = |pid: &u32| match *pid {
@@ -202,8 +204,8 @@ impl Sessions<'_> {
         names.join(", ")
     }
 
-    /// The URL of the form that cancels or ends exactly this session. `None` if the user lacks the permission, or the
-    /// session cannot be signalled.
+    /// The URL of the form that ends this exact session or cancels its statement. `None` if the user lacks the
+    /// permission, or if the session cannot be signalled.
     fn href(&self, session: &DatabaseSession, verb: &str, statement_start: &str) -> Option<String> {
         let parameters: [(&str, &str); 5] = [
             ("subject", self.tenant.id.as_str()),
@@ -248,7 +250,7 @@ mod tests {
             session(5, &[]),
             session(4, &[]),
             session(6, &[5]),
-            // A deadlock has no root.
+            // These two sessions are deadlocked, so neither is a root blocker.
             session(7, &[8]),
             session(8, &[7]),
         ];
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_offered_for_ending_only_if_that_can_work() {
+    fn end_session_is_offered_only_if_the_user_can_end_the_session() {
         let blocked = |blocker: DatabaseSession| {
             let mut waiter = session(2, &[1, 0, 9]);
             waiter.cancellable = false;
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_is_cut_until_all_are_asked_for() {
+    fn a_long_list_is_truncated_unless_the_user_asks_for_all_sessions() {
         let many = || (1..=40).map(|pid| session(pid, &[])).collect();
         assert!(shown(Role::Auditor, "", many()).contains("15 of 40 sessions"));
         let all = shown(Role::Auditor, "sessions=all", many());

@@ -8,7 +8,8 @@ use super::activity::{not_checked, statement};
 use crate::console::markup::{self, Markup, Tone, badge, join, nothing, text};
 use crate::console::visit::Visit;
 
-/// A section of the tenant's page, from the answers of its group's members. Nothing while the log is off.
+/// Builds a section of the tenant's page from the responses of the group's members. The section is omitted while the
+/// slow statement log is off.
 pub(super) fn section(visit: &Visit, members: &[v1::MemberActivity]) -> Markup {
     let logs: Vec<(&v1::MemberActivity, &v1::SlowStatementLog)> =
         members.iter().filter_map(|member| Some((member, member.slow_log.as_ref()?))).collect();

@@ -1,4 +1,4 @@
-//! Change streams: their list, and one stream.
+//! The list of change streams, and the page that shows one stream.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1::cdc_service_client::CdcServiceClient;
@@ -15,7 +15,7 @@ use crate::console::visit::{Visit, read};
 /// A stream's page lists at most this many of its tables, and counts the rest.
 const TABLES_SHOWN_MAX: usize = 50;
 
-/// The stream that the path names.
+/// Fetches the stream that is named in the URL path.
 pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     visit.require_leader()?;
     let request = v1::GetStreamRequest { stream: visit.target().to_owned() };
@@ -23,8 +23,8 @@ pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
-/// One page of a list of streams: those of `tenant`, or those that belong to the channel-wide stream `parent`. With
-/// both empty, it lists the whole fleet's.
+/// Renders one page of a list of streams. `tenant` limits the list to one tenant's streams. `parent` limits it to the
+/// per-tenant streams of one channel-wide stream. If both are empty, the list covers the whole fleet.
 pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::ListStreamsRequest {

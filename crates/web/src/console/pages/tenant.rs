@@ -1,6 +1,6 @@
-//! One tenant: its health, load, sessions, domains, schema version, backups, operations and audit records.
+//! The page of one tenant: its health, load, sessions, domains, schema version, backups, operations and audit records.
 //!
-//! Its settings are left out, because services may keep secrets in them.
+//! The page omits the tenant's settings, because services may keep secrets in them.
 
 use reeve_domain::access::role::Action;
 use reeve_domain::group::external::features::Feature;
@@ -19,7 +19,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// The tenant that the path names.
+/// Fetches the tenant that is named in the URL path.
 pub async fn get(visit: &Visit) -> Result<v1::Tenant, Status> {
     let request = v1::GetTenantRequest { tenant: visit.target().to_owned(), read: local() };
     let response = TenantServiceClient::new(visit.channel()).get_tenant(read(request)).await?;
@@ -193,7 +193,8 @@ fn details(visit: &Visit, tenant: &v1::Tenant, group: &v1::Group) -> Markup {
 }
 
 async fn health(visit: &Visit, tenant: &v1::Tenant) -> Result<Markup, Status> {
-    // Without a leader, this node would show every agent as not reporting.
+    // Only the leader knows when an agent last reported. Without a leader, this node would show every agent as not
+    // reporting.
     visit.require_leader()?;
     let request = v1::GetHealthRequest { tenant: tenant.id.clone(), read: local() };
     let health = DatabaseServiceClient::new(visit.channel()).get_health(read(request)).await?.into_inner();

@@ -1,4 +1,5 @@
-//! The list of tenants. The registry searches, filters and sorts; this page shows one page of its answer.
+//! The list of tenants. The registry does the searching, filtering and sorting. The console shows one page of the
+//! results.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -123,8 +124,8 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
     Ok(join([rows, visit.pager(&page.next_page_token)]))
 }
 
-/// Lists tenants with their health and load, which only the leader knows. If that fails, falls back to a list without
-/// health and load, unless the filter or the sort order needs them.
+/// Lists tenants with their health and load, which only the leader knows. If that request fails, falls back to a list
+/// without health and load. There is no fallback when the user filters by health or sorts by a load figure.
 async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
     let state = visit.choice("state", &STATES)?;
     let grades = visit.choice("health", &GRADES)?;
@@ -172,7 +173,7 @@ fn health_cell(visit: &Visit, overview: Option<&v1::TenantOverview>) -> Markup {
     lines([badge(tone, visit.word(overview.health().as_str_name())), reason])
 }
 
-/// A load of 100 % equals one statement that runs all the time.
+/// Renders a tenant's load as a percentage. 100 % means that, on average, one statement is running at any time.
 fn load_cell(visit: &Visit, load: Option<&v1::tenant_overview::Load>) -> Markup {
     let Some(load) = load else {
         return muted(visit.t("not checked"));

@@ -1,4 +1,4 @@
-//! Webhooks with the state of their deliveries, and the allowed hosts.
+//! The webhooks page. It lists each webhook with its delivery status, and the hosts that webhooks may send to.
 
 use reeve_proto::v1;
 use reeve_proto::v1::webhook_service_client::WebhookServiceClient;

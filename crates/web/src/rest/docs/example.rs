@@ -45,7 +45,7 @@ fn sample(field: &FieldDescriptor) -> Option<&'static str> {
     found.filter(|_| field.kind() == Kind::String).map(|(_, text)| *text)
 }
 
-/// A value for a variable of a path.
+/// An example value for a path variable.
 pub(super) fn variable(field: &FieldDescriptor) -> Json {
     match field.kind() {
         Kind::String => sample(field).unwrap_or("example").into(),
@@ -53,7 +53,7 @@ pub(super) fn variable(field: &FieldDescriptor) -> Json {
     }
 }
 
-/// A small body: only the fields that are required or have a sample.
+/// An example request body. It includes only the fields that are required or have a sample.
 pub(super) fn request(route: &Route) -> Json {
     let mut body = Map::new();
     for parameter in route.parameters_in(Place::Body) {
@@ -103,7 +103,7 @@ fn sampled(field: &FieldDescriptor, depth: usize) -> Option<Json> {
     Some(if field.is_list() { json!([value]) } else { value })
 }
 
-/// A message with all of its fields.
+/// An example response, with all the fields of the message.
 pub(super) fn response(message: &MessageDescriptor) -> Json {
     complete(message, 0)
 }

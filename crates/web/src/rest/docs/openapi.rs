@@ -17,7 +17,7 @@ Manages a fleet of PostgreSQL servers with one database per tenant. Any registry
 - **Changes.** Add `?dry_run=true` to check a change without making it. Send an `Idempotency-Key` to make retries safe. A `Reeve-Audit-Reason` header, in percent-encoded UTF-8, goes into the audit log and to approvers. A call that returns a new secret, such as a join token, never repeats its response.
 - **Operations.** A change that takes time returns 202 and an operation, which you can poll, wait for or watch.
 - **Lists.** Send `next_page_token` as `page_token` until it is empty.
-- **Compatibility.** Later releases add routes, fields and enum values. Ignore those that you do not know.";
+- **Compatibility.** Later releases add routes, fields and enum values. Ignore any that you do not recognize.";
 
 /// An HTTP error status, and which routes can return it.
 struct Failure {
@@ -38,7 +38,7 @@ const FAILURES: &[Failure] = &[
     Failure { status: 403, name: "Forbidden", applies: |_| true, reason: Reason::PermissionDenied,
         description: "The token's role or a policy does not allow the request.", message: "the role does not allow this" },
     Failure { status: 404, name: "NotFound", applies: |_| true, reason: Reason::TenantNotFound,
-        description: "What the request names does not exist, or the token may not see it.", message: "no tenant cho-ray" },
+        description: "The requested resource does not exist, or the token has no access to it.", message: "no tenant cho-ray" },
     Failure { status: 409, name: "Conflict", applies: |_| true, reason: Reason::WrongState,
         description: "The present state does not allow the request.", message: "the tenant is suspended" },
     Failure { status: 412, name: "Changed", applies: |route| has_header(route, IF_MATCH), reason: Reason::EtagMismatch,
@@ -136,13 +136,14 @@ fn request_body(route: &Route, schemas: &mut Schemas) -> Json {
     body
 }
 
-/// Whether a repeated `Idempotency-Key` gets the first response. A request for a join token does not, because the
-/// token's secret is not stored.
+/// Whether a request that repeats an `Idempotency-Key` gets the original response again. The route that creates a join
+/// token cannot repeat its response, because the token's secret is not stored.
 fn repeats_response(route: &Route) -> bool {
     has_header(route, IDEMPOTENCY_KEY) && route.rpc != Rpc::AccessCreateJoinToken
 }
 
-/// The call's name. Additional routes of the same call append their variables, as in `UpdateBackupPolicyByTenant`.
+/// The OpenAPI `operationId`, which is the name of the gRPC call. If a call has several routes, each route after the
+/// first appends `By` and its path variables, as in `UpdateBackupPolicyByTenant`.
 fn operation_id(route: &Route) -> String {
     let mut id = names::of(route.call.full_name()).to_owned();
     let first = ROUTES.iter().find(|known| known.rpc == route.rpc);

@@ -1,4 +1,5 @@
-//! Generates the Postman collection: a tenant lifecycle that newman can run, and then every route.
+//! Generates the Postman collection. Its first folder takes a tenant through its lifecycle, and can be run with
+//! newman, Postman's command-line runner. The other folders list every route.
 
 use reeve_proto::Rpc;
 use serde_json::{Map, Value as Json, json};
@@ -12,7 +13,7 @@ use crate::rest::route::{IDEMPOTENCY_KEY, Place, ROUTES, Route};
 pub fn postman_collection() -> Json {
     let life = json!({
         "name": "A tenant's life",
-        "description": "Creates the tenant `{{tenant}}`, changes, backs up, restores and deletes it. It needs an admin token and a backup store. A run of the collection ends after this folder.",
+        "description": "Creates the tenant `{{tenant}}`, and then updates, backs up, restores and deletes it. This folder needs an admin token and a backup store. A run of the collection ends after this folder.",
         "item": tenant_life(),
     });
     let mut folders = Map::new();
@@ -45,7 +46,8 @@ pub fn postman_collection() -> Json {
     })
 }
 
-/// A route with its example. A change is a dry run until the user turns that off.
+/// The collection's item for one route, with an example request. If the route has a `dry_run` parameter, it is preset
+/// to `true`.
 fn reference_item(route: &Route) -> Json {
     let path = route.path.replace('{', ":").replace('}', "");
     let query = route.parameters_in(Place::Query).map(|known| {
@@ -91,7 +93,7 @@ struct Step {
     query: Option<(&'static str, &'static str)>,
     body: Option<Json>,
     key: &'static str,
-    /// JavaScript that checks `body`, the response.
+    /// JavaScript that checks the response. The parsed response is in the variable `body`.
     check: &'static str,
 }
 

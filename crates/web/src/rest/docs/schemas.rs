@@ -57,7 +57,7 @@ impl Schemas {
         }
         let name = qualified(message.parent_message(), message.full_name());
         if !self.0.contains_key(&name) {
-            // Ends the recursion if the message contains itself.
+            // Insert a placeholder first, so that a message that contains itself does not cause infinite recursion.
             self.0.insert(name.clone(), Json::Null);
             let fields = message.fields().filter(names::is_offered);
             let mut properties: Map<_, _> = fields

@@ -8,7 +8,7 @@ use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, ServiceDescriptor};
 use crate::rest::names::{self, POOL};
 use crate::rest::route::Route;
 
-/// The path of a file's `syntax` line, which carries the comment on the file.
+/// The `SourceCodeInfo` path of a proto file's `syntax` line. The file's top comment is attached to that line.
 const SYNTAX: [i32; 1] = [12];
 
 /// Descriptions of fields that mean the same everywhere, and so have no comment in the protos.
@@ -25,7 +25,7 @@ const USUAL_FIELDS: &[(&str, &str)] = &[
     ("member", "A member's name."),
     ("operation", "An operation's id."),
     ("actor", "The principal that started it."),
-    ("etag", "If set, the request fails with ETAG_MISMATCH if the tenant has changed."),
+    ("etag", "Set this to make the request fail with ETAG_MISMATCH if the tenant has changed."),
     ("page_size", "The most items to return: 100 by default, at most 1000."),
     ("page_token", "The `next_page_token` of the previous page."),
     ("next_page_token", "Send it as `page_token` for the next page. Empty on the last page."),
@@ -35,7 +35,7 @@ const USUAL_FIELDS: &[(&str, &str)] = &[
     ("update_time", "When it was last changed."),
 ];
 
-/// Comments by file and path.
+/// The protos' comments, keyed by file name and `SourceCodeInfo` path.
 static COMMENTS: LazyLock<HashMap<(String, Vec<i32>), String>> = LazyLock::new(|| {
     let mut comments = HashMap::new();
     for file in POOL.file_descriptor_protos() {
@@ -54,7 +54,7 @@ pub(super) fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
     text.filter(|text| !text.is_empty()).map(|text| names::in_text(text))
 }
 
-/// `ListTenants` is "List tenants".
+/// Turns a name into a title. For example, `ListTenants` becomes "List tenants".
 pub(super) fn title(name: &str) -> String {
     let mut title = names::words(name).join(" ");
     if let Some(first) = title.get_mut(..1) {
@@ -88,7 +88,7 @@ pub(super) fn summary(route: &Route) -> String {
 
 pub(super) fn of_route(route: &Route) -> String {
     if route.has_mask {
-        return "Changes the fields that the body has. Each is replaced entirely, and null clears it."
+        return "Changes the fields that are in the body. Each is replaced entirely. Null clears a field."
             .to_owned();
     }
     let text = comment(&route.call.parent_file(), route.call.path());

@@ -1,7 +1,8 @@
-//! Converts between messages and REST's JSON.
+//! Converts between protobuf messages and the JSON of the REST API.
 //!
-//! It differs from protobuf's own JSON where that would surprise a REST client: names are in snake case, enum values
-//! are short and in lower case, 64-bit integers are numbers, and fields with default values are present.
+//! Protobuf's standard JSON mapping would surprise a REST client, so this format differs from it in four ways. Names
+//! are in snake case. Enum values are short and in lower case. 64-bit integers are numbers. Fields with default values
+//! are present.
 
 mod read;
 mod write;

@@ -1,4 +1,4 @@
-//! Reads JSON into a message. An error names the field and what it must be.
+//! Reads JSON into a message. Each error names the invalid field, and says which values the field accepts.
 
 use std::collections::HashMap;
 
@@ -16,14 +16,15 @@ use crate::rest::names;
 
 /// The nesting limit of a body. The deepest valid request has five levels.
 const DEPTH_MAX: usize = 16;
-/// The limit on JSON values in a body, because a parsed value takes far more memory than its text.
+/// The maximum number of JSON values in a body. A limit on bytes is not enough, because a parsed value takes far more
+/// memory than its text.
 const VALUES_MAX: usize = 200_000;
 /// An error quotes at most this many characters of an unknown name.
 const NAME_CHARS_MAX: usize = 64;
 /// The longest duration that protobuf allows.
 const DURATION_SECONDS_MAX: i128 = 315_576_000_000;
 const NANOS: i128 = 1_000_000_000;
-/// A double holds every integer up to this one.
+/// A double represents every integer up to this value exactly.
 const EXACT_MAX: u64 = 1 << 53;
 
 /// Parses a body, after checking that it is cheap to parse.
@@ -79,7 +80,7 @@ pub(in crate::rest) fn set_field(
     set.map_err(|_| error::field(at, "has the wrong type"))
 }
 
-/// The value of a field. `at` is its name in errors.
+/// Converts JSON to the value of a field. `at` is the field's name in errors.
 pub(in crate::rest) fn field_value(field: &FieldDescriptor, json: &Json, at: &str) -> Result<Value, Status> {
     let kind = field.kind();
     if let Some(entry) = kind.as_message().filter(|_| field.is_map()) {
@@ -177,21 +178,22 @@ fn message(descriptor: &MessageDescriptor, json: &Json, at: &str) -> Result<Dyna
     Ok(message)
 }
 
-/// Whether the value is a number that a `Struct` may have to round, because it stores all numbers as doubles.
+/// Whether the value is a number that may lose precision in a protobuf `Struct`, which stores all numbers as doubles.
 fn may_be_rounded(json: &Json) -> bool {
     match json.as_i64() {
         Some(integer) => integer.unsigned_abs() > EXACT_MAX,
-        // A number with a decimal point or an exponent was already rounded by the parser.
+        // The parser has already rounded a number that has a decimal point or an exponent. A result of exactly
+        // `EXACT_MAX` may come from a larger number, so compare with `>=`.
         None => json.as_f64().is_some_and(|number| number.abs() >= EXACT_MAX as f64),
     }
 }
 
-/// Nanoseconds since 1970, from RFC 3339.
+/// Parses an RFC 3339 time into nanoseconds since 1970.
 fn timestamp(text: &str) -> Option<i128> {
     text.parse::<jiff::Timestamp>().ok().map(|time| time.as_nanosecond())
 }
 
-/// Nanoseconds, from a decimal number and one unit.
+/// Parses a decimal number with one unit, such as `1.5s`, into nanoseconds.
 fn duration(text: &str) -> Option<i128> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let unit_ms: i128 = match unit {

@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 use super::{DURATION, STRUCT, TIMESTAMP};
 use crate::rest::{audit, names};
 
-/// Up to this, a float holds every integer.
+/// An `f64` represents every integer up to this value exactly.
 const EXACT_MAX: f64 = (1u64 << 53) as f64;
 
 /// A message that serializes as REST's JSON.
@@ -70,8 +70,8 @@ impl Serialize for FieldValue<'_> {
             Value::Bytes(value) => STANDARD.encode(value).serialize(out),
             Value::EnumNumber(number) => {
                 let kind = field.kind();
-                // The response may come from a leader of a later release. An enum value that this node does not know is
-                // written as the default value.
+                // The response may come from a leader that runs a later release. If this node does not know an enum
+                // value, it writes the enum's default value.
                 let known = kind
                     .as_enum()
                     .map(|kind| kind.get_value(*number).unwrap_or_else(|| kind.default_value()));

@@ -17,7 +17,8 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, Tone, badge, block, join, message, muted, text};
 use crate::console::visit::Visit;
 
-/// How long the page waits for an agent. The registry keeps a late response for the next refresh.
+/// How long the page waits for an agent. If the response arrives later, the registry caches it for the page's next
+/// refresh.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS_LISTED: usize = 10;
 
@@ -151,7 +152,7 @@ fn tone(kind: Kind) -> Tone {
     }
 }
 
-/// The newest events as a table, which also serves as the legend for their colours on the charts.
+/// Lists the newest events in a table. The table also serves as the legend for the events' colours on the charts.
 fn events(visit: &Visit, marks: &[v1::LoadMark]) -> Markup {
     let rows = marks.iter().rev().take(EVENTS_LISTED).map(|mark| {
         [

@@ -1,8 +1,9 @@
-//! Turns a series into SVG paths. One unit of width is one interval, and the height runs from 100 (zero) up to 0.
+//! Turns a series into SVG paths. One unit on the x axis is one interval. The y axis points down: y = 100 is the
+//! bottom edge, where the value is zero, and y = 0 is the top edge.
 
 use reeve_domain::monitoring::history::{Figure, Metric};
 
-/// The paths of one chart. None of them crosses an interval without a value.
+/// The paths of one chart. `peaks` and `means` are interrupted wherever an interval has no value.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plot {
     pub width: usize,
@@ -44,7 +45,8 @@ fn steps(heights: &[u8]) -> String {
     steps.concat()
 }
 
-/// A round value at or above the peak. It has a minimum, so that an idle tenant's noise does not fill the chart.
+/// The value at the chart's upper edge: a round number at or above the peak. Each metric has a minimum for this value,
+/// so that an idle tenant's noise does not fill the chart.
 pub(super) fn top(metric: Metric, peak: f32) -> f32 {
     let peak = peak.max(match metric {
         Metric::QueryTime | Metric::Lag => 0.1,
@@ -55,7 +57,7 @@ pub(super) fn top(metric: Metric, peak: f32) -> f32 {
     }
     let unit = 10_f32.powf(peak.log10().floor());
     let mut round = [1.0_f32, 2.0, 5.0].into_iter().map(|factor| factor * unit);
-    // With a tolerance, because a tenth is not exact in binary.
+    // Compare with a tolerance, because floating point cannot represent 0.1 exactly.
     round.find(|top| *top * 1.001 >= peak).unwrap_or(10.0 * unit)
 }
 
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_upper_edge_is_a_round_value_that_holds_the_peak() {
+    fn the_upper_edge_is_a_round_value_at_or_above_the_peak() {
         for (metric, peak, expected) in [
             (Metric::QueryTime, 0.0, "10 %"),
             (Metric::QueryTime, 1.3, "200 %"),

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
-/// The clients' logical clock. A response that arrived before another call started has the smaller value.
+/// The clients' logical clock. If a response arrived before a call started, the response has the smaller time.
 pub type LogicalTime = u64;
 
 /// Everything that the clients observed.
@@ -34,9 +34,9 @@ pub enum TenantAction {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The registry acknowledged it, so the tenant and operation must never be lost.
+    /// The registry acknowledged the call, so the tenant and the operation must never be lost.
     Acked { tenant: String, operation: String },
-    /// The registry refused it, so it must have had no effect.
+    /// The registry refused the call, so the call must have had no effect.
     Refused(String),
     /// The outcome is unknown.
     Unknown,
@@ -57,14 +57,15 @@ pub struct ResolveRecord {
     pub level: Level,
     pub requested_at: LogicalTime,
     pub answered: LogicalTime,
-    /// `None` for a refusal, which contains no host.
+    /// The response's revision, or `None` if the node refused the request. A refusal contains no hosts.
     pub revision: Option<u64>,
     pub group: String,
     /// The write endpoints in the response.
     pub hosts: Vec<String>,
 }
 
-/// A fence, from its acknowledgement until its removal was requested.
+/// The period in which a group was fenced. It starts when the fence is acknowledged, and ends when a client asks to
+/// remove the fence.
 #[derive(Clone, Debug)]
 pub struct Fence {
     pub group: String,

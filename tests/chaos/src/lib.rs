@@ -1,7 +1,7 @@
 //! Checks Reeve's guarantees on real processes while faults are injected.
 //!
 //! ```text
-//! cluster, chaos_fleet   the fleet under test; the second adds fake clocks and small disks
+//! cluster, chaos_fleet   the fleet under test; chaos_fleet adds fake clocks and small disks
 //! faults                 one file per fault, with its recovery
 //! workloads ─► history   clients, and the calls and responses that they record
 //! nemesis                injects faults in turn while the register workload runs

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use crate::chaos_fleet::{SPARES, registry};
 use crate::workloads::steady::create_region;
 
-/// The variable that sets the release that a node simulates.
+/// The environment variable that selects which release a node simulates.
 pub const RELEASE: &str = "REEVE_PRETEND_VERSION";
 pub const OLD: u32 = Versions::KNOWN.max;
 pub const NEW: u32 = OLD + 1;
@@ -92,14 +92,15 @@ pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
     ensure!(code == Some(FATAL), "node {} ended with {code:?}", node.id());
     let log = std::fs::read_to_string(node.log())?;
     let last = log.lines().rev().find(|line| line.contains("cannot go on"));
-    let last = last.context("its log has no fatal error")?;
+    let last = last.context("the node's log has no fatal error")?;
     for part in why {
         ensure!(last.contains(part), "{part:?} is missing in: {last}");
     }
     Ok(())
 }
 
-/// Checks that the new command is always refused, and that the error eventually names the node that is not upgraded.
+/// Sends the next version's command until the refusal names `behind`, the node that is not upgraded. Fails if the
+/// command is ever accepted.
 pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
     until("a refusal that names the outdated node", TIMEOUT, async || {
@@ -116,7 +117,8 @@ pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     .await?
 }
 
-/// Polls all nodes. Each task returns true if the cluster version rose while an old node was left.
+/// Starts one polling task per node. A task returns true if the cluster version rose while some node still ran the old
+/// release.
 pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBool>) -> JoinSet<bool> {
     let mut watching = JoinSet::new();
     for node in fleet.nodes().to_vec() {
@@ -138,7 +140,7 @@ pub fn watch(fleet: &Fleet, old_left: &Arc<AtomicUsize>, is_over: &Arc<AtomicBoo
     watching
 }
 
-/// The number of cluster version raises in the audit log.
+/// Counts how often the cluster version was raised, according to the audit log.
 pub async fn raises(api: &Api) -> Result<usize> {
     let all = TailRecordsRequest::default();
     let mut records = api.audit().tail_records(all).await?.into_inner();

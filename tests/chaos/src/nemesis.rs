@@ -21,9 +21,10 @@ const CLIENTS: usize = 12;
 /// How long a fault lasts: longer than an election, and shorter than a client's timeout.
 const HURT_MS: std::ops::Range<u64> = 300..1_800;
 const BETWEEN: Duration = Duration::from_millis(700);
-/// The time allowed from healing until a write and a read succeed, on a busy machine with two cores.
+/// A write and a read must succeed within this time after the faults are healed. The limit allows for a busy machine
+/// with two cores.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
-/// The minimum number of completed operations for a meaningful run. On a slow machine the run takes longer.
+/// The minimum number of completed operations for a meaningful run. A run continues until it reaches this number.
 const COMPLETED_MIN: usize = 200;
 const TIMEOUT: Duration = Duration::from_secs(120);
 

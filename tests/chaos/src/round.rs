@@ -23,7 +23,7 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
     let mut registers = nemesis::registers(&world).await?;
     let played = nemesis::play(&mut world, &mut registers, faults, seed).await?;
     println!("seed {seed}: {} operations, {} of them answered", played.seen.len(), played.completed());
-    // Save it before the check, so that a disputed verdict can be checked again.
+    // Save the history before checking it, so that a failed check can be repeated later.
     let kept = folder.join(format!("chaos-{seed}.jsonl"));
     std::fs::create_dir_all(folder)?;
     std::fs::write(&kept, history::to_lines(&played.seen)?)?;
@@ -32,6 +32,6 @@ pub async fn play(faults: &[Fault], seed: u64, folder: &Path) -> Result<()> {
         .verify()
         .and_then(|()| timestamps_monotonic::verify(&records).map(drop))
         .and_then(|()| audit_chain_whole::verify(&History::default(), &records));
-    verdict.with_context(|| format!("its history is kept in {}", kept.display()))?;
+    verdict.with_context(|| format!("the round's history is kept in {}", kept.display()))?;
     world.shutdown().await
 }

@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn violation_is_recognized_through_added_context_and_other_errors_are_not() {
+    fn only_a_violation_counts_as_broken_even_after_context_is_added() {
         let broken: Result<()> = Err(Violation("two copies".to_owned()).into());
         let error = broken.context("while links were slow").unwrap_err();
         assert!(is_broken(&error) && format!("{error:#}").contains("two copies"));

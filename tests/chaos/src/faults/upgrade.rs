@@ -1,4 +1,4 @@
-//! Restarts each node in turn as the next release; the cluster version rises after the last.
+//! Upgrades the nodes to the next release, one at a time. The cluster version rises after the last node has restarted.
 
 use anyhow::Result;
 use reeve_local::Fleet;

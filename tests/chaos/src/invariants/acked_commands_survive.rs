@@ -1,4 +1,4 @@
-//! Every acknowledged command is applied exactly once on every node, and the last one determines the state.
+//! Every acknowledged command is applied exactly once on every node. A tenant's last command determines its state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
     ("an acknowledged tenant is gone from one node", |seen| {
         seen.nodes[0].tenants.pop_first();
     }),
-    ("a tenant was made twice", |seen| {
+    ("a tenant was created twice", |seen| {
         if let Some(ids) = seen.nodes[1].tenants.values_mut().next() {
             ids.push(("t_000000000000".to_owned(), State::Active));
         }

@@ -1,4 +1,4 @@
-//! Every row that a writer got an acknowledgement for exists after the faults.
+//! Every row whose insert was acknowledged still exists after the faults.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,13 @@ pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<Strin
     Ok(ids.lines().map(str::to_owned).collect())
 }
 
-/// Checks rows that were acknowledged before `present` was observed on the primary.
+/// Checks that every row in `acked` is in `present`. Read `present` from the primary after the rows were acknowledged.
 pub fn verify(acked: &[AckedRow], present: &BTreeSet<String>) -> Result<()> {
     ensure!(!acked.is_empty(), "no row was acknowledged");
     let lost: Vec<&AckedRow> = acked.iter().filter(|row| !present.contains(&row.id)).collect();
     if let Some(first) = lost.first() {
         bail!(Violation(format!(
-            "acked_rows_survive: {} of {} acknowledged rows are lost, the first of them {} on timeline {}",
+            "acked_rows_survive: {} of {} acknowledged rows are lost; the first is {}, written on timeline {}",
             lost.len(),
             acked.len(),
             first.id,
@@ -36,7 +36,7 @@ mod tests {
     use crate::violation::is_broken;
 
     #[test]
-    fn a_missing_row_is_a_violation_and_an_unacknowledged_one_is_not() {
+    fn missing_acknowledged_row_is_a_violation_but_an_extra_row_is_not() {
         let acked = [AckedRow {
             id: "a".to_owned(),
             timeline: 1,

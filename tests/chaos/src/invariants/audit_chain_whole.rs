@@ -1,4 +1,5 @@
-//! Every acknowledged change has exactly one audit record, and every chain is intact and equal on all nodes.
+//! Every acknowledged change has exactly one audit record. Each shard's hash chain is intact, and is the same on all
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::history::History;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The heads, and every record up to them as each node serves it.
+/// The head of each shard's chain, and the records that each node returned up to those heads.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub heads: BTreeMap<String, Head>,
@@ -67,7 +68,8 @@ fn longest(seen: &mut Observation) -> Option<&mut Vec<Record>> {
     seen.nodes.first_mut()?.values_mut().max_by_key(|records| records.len())
 }
 
-/// Waits until every node serves the same intact chains. A node fetches records that it lost from the others.
+/// Waits until every node serves the same intact chains. A node that lost records must first fetch them from the other
+/// nodes.
 pub async fn hold(fleet: &Fleet) -> Result<()> {
     until("the same audit log on every node", TIMEOUT, async || {
         verify(&History::default(), &observe(fleet).await?)?;
@@ -76,7 +78,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
     .await
 }
 
-/// Reads the chain heads, and then all records up to them from every node.
+/// Reads the chain heads, and then asks every node for all records up to those heads.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let listed = fleet.api().audit().list_shards(ListShardsRequest::default()).await?.into_inner().shards;
     let mut heads = BTreeMap::new();

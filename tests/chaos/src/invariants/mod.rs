@@ -1,4 +1,5 @@
-//! The invariants, one per file: what each observes, how it is checked, and the mutants it must detect.
+//! The invariants, one per file. A file defines the data to observe, the check on that data, and the mutants that the
+//! check must detect.
 
 pub mod acked_commands_survive;
 pub mod acked_rows_survive;
@@ -19,7 +20,7 @@ use crate::history::History;
 /// A named corruption of an invariant's input.
 pub type Mutant<T> = (&'static str, fn(&mut T));
 
-/// Checks that an invariant holds for the observation, and fails for each mutant of it.
+/// Checks that `verify` accepts the observation, and that it rejects each mutant of the observation.
 pub fn hold<T: Clone>(
     promise: &str,
     history: &History,

@@ -14,7 +14,7 @@ use crate::history::{History, TenantAction};
 use crate::workloads::tenant_lifecycle::domain;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of tenants that try each other's databases. The number of connections grows with its square.
+/// The maximum number of tenants that try to log in to each other's databases. `n` tenants need `n * n` connections.
 const TENANTS_MAX: usize = 6;
 /// The SQLSTATE of a login that `pg_hba.conf` rejects.
 const REFUSED: &str = "28000";
@@ -29,7 +29,7 @@ pub struct Observation {
     pub rights: Vec<String>,
 }
 
-/// A login with one tenant's password to a database. `code` is the SQLSTATE, or empty on success.
+/// An attempt to log in to a database with one tenant's password. `code` is the SQLSTATE, or empty on success.
 #[derive(Clone, Debug)]
 pub struct LoginAttempt {
     pub from: String,
@@ -48,7 +48,7 @@ pub const MUTANTS: &[Mutant<Observation>] = &[
             tried.code = REFUSED.to_owned();
         }
     }),
-    ("a refusal had another cause", |seen| {
+    ("a login failed for a reason other than pg_hba.conf", |seen| {
         if let Some(tried) = seen.tries.iter_mut().find(|tried| tried.from != tried.to) {
             tried.code = "3D000".to_owned();
         }
@@ -109,7 +109,8 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
     Ok(Observation { tries, strangers, rights })
 }
 
-/// Finds role memberships across tenants, and logins that may connect to another database, including through PUBLIC.
+/// Finds role memberships across tenants. Also finds tenant roles that may connect to a database other than their own,
+/// whether directly or through PUBLIC.
 const RIGHTS: &str = "
     SELECT member.rolname || ' is a member of ' || granted.rolname
     FROM pg_auth_members m JOIN pg_roles member ON member.oid = m.member JOIN pg_roles granted ON granted.oid = m.roleid
@@ -145,8 +146,8 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
 pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "no cross-tenant login was attempted");
     for tried in &seen.tries {
-        // A login to another region's instance gets the same error. The role does not exist there, but `pg_hba.conf`
-        // rejects the login before that matters.
+        // `REFUSED` is also expected from an instance in another region. The role does not exist there, but
+        // `pg_hba.conf` rejects the login first.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
         ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);
     }

@@ -9,7 +9,7 @@ use reeve_local::{Fleet, until};
 use crate::violation::Violation;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The file in the folder of a node that was stopped because its state diverged.
+/// A node has this file in its data folder if it was stopped because its state diverged.
 const CONDEMNED: &str = "diverged.json";
 
 pub async fn hold(fleet: &Fleet) -> Result<()> {
@@ -34,7 +34,7 @@ pub async fn hold(fleet: &Fleet) -> Result<()> {
     .await?
 }
 
-/// An error if the nodes' own state comparison has stopped one of them.
+/// Returns an error if the cluster itself found that a node's state diverged, and stopped that node.
 pub fn strayed(fleet: &Fleet) -> Option<anyhow::Error> {
     let condemned = |id: u64| Violation(format!("node {id} was stopped: its state diverged"));
     let mut nodes = fleet.nodes().iter();

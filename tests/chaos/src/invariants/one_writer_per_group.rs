@@ -1,6 +1,6 @@
-//! Once a new primary has accepted a write, no earlier primary accepts another.
+//! Once a new primary has accepted a write, no earlier primary accepts any more writes.
 //!
-//! Every promotion begins a timeline, so timelines put the primaries in order.
+//! Every promotion begins a new timeline, so the later of two primaries has the higher timeline number.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ mod tests {
     use crate::violation::is_broken;
 
     #[test]
-    fn only_a_write_that_begins_after_a_later_primary_wrote_is_a_violation() {
+    fn old_primary_write_is_a_violation_only_if_it_begins_after_the_new_primary_wrote() {
         let start = Instant::now();
         let verdict = |writes: &[(&str, i32, u64, u64)]| {
             let sample = |&(member, timeline, began, ended): &(&str, i32, u64, u64)| Sample {
@@ -61,7 +61,11 @@ mod tests {
             verify(&writes.iter().map(sample).collect::<Vec<_>>()).map_err(|error| is_broken(&error))
         };
         assert_eq!(verdict(&[("a", 1, 0, 1), ("b", 2, 2, 3), ("a", 3, 4, 5)]), Ok(()));
-        assert_eq!(verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]), Ok(()), "a late response");
+        assert_eq!(
+            verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]),
+            Ok(()),
+            "only the old primary's response was late"
+        );
         assert_eq!(verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]), Err(true));
         assert_eq!(verdict(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));
         assert_eq!(verdict(&[]), Err(false), "there are no samples");

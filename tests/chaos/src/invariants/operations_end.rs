@@ -1,4 +1,4 @@
-//! Every operation completes, rolls back or reports what it waits for, and leaves no orphans.
+//! Every operation completes, rolls back or reports why it is stuck. No operation leaves an orphaned database or role.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Observation {
     pub operations: Vec<OperationStatus>,
     /// The tenants in the registry.
     pub tenants: BTreeSet<String>,
-    /// Databases and roles in PostgreSQL, by the tenant they belong to.
+    /// The ids of the tenants that have a database or a role in PostgreSQL.
     pub things: BTreeSet<String>,
 }
 
@@ -48,7 +48,7 @@ fn set_last(seen: &mut Observation, state: State) {
     }
 }
 
-/// Waits until no operation is running, and then observes.
+/// Waits until no operation is running, and then reads the operations, the tenants and their objects in PostgreSQL.
 pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     let operations = until("all operations to end", TIMEOUT, async || {
         let request = ListOperationsRequest { page_size: 1000, ..Default::default() };
@@ -93,9 +93,9 @@ pub fn verify(history: &History, seen: &Observation) -> Result<()> {
         ensure!(ended.state != State::Running && ended.state != State::Undoing && says_why, "{ended:?}");
     }
     let orphans: Vec<_> = seen.things.difference(&seen.tenants).collect();
-    ensure!(orphans.is_empty(), "PostgreSQL has objects of {orphans:?}, which are not in the registry");
+    ensure!(orphans.is_empty(), "tenants {orphans:?} have objects in PostgreSQL but are not in the registry");
     let missing: Vec<_> = seen.tenants.difference(&seen.things).collect();
-    ensure!(missing.is_empty(), "the registry has {missing:?}, which have no objects in PostgreSQL");
+    ensure!(missing.is_empty(), "tenants {missing:?} are in the registry but have no objects in PostgreSQL");
     Ok(())
 }
 

@@ -1,4 +1,7 @@
-//! A local read includes all changes acknowledged longer ago than its reported age, and is flagged when too old.
+//! A local read reports the age of its data correctly, and is flagged if the data is too old.
+//!
+//! For example, a read that reports an age of one second must include every change that was acknowledged more than one
+//! second before the request.
 
 use anyhow::{Result, ensure};
 

@@ -13,7 +13,7 @@ pub const MUTANTS: &[Mutant<History>] = &[
             plant(history, Level::Stale, 0, fence.raised_at_revision, &fence);
         }
     }),
-    ("a linearizable resolve after the fence returns data from before it", |history| {
+    ("a linearizable resolve during a fence returns data from before the fence", |history| {
         if let Some(fence) = history.fences.first().cloned() {
             let before = fence.raised_at_revision.saturating_sub(1);
             plant(history, Level::Linearizable, fence.raised + 1, before, &fence);

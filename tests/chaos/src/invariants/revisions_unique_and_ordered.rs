@@ -28,7 +28,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
             change.seen
         );
     }
-    // Each change must have a larger revision than all that were acknowledged before it was requested.
+    // If change A was acknowledged before change B was requested, B must have the larger revision.
     let mut acked: Vec<(u64, u64)> = changes.iter().map(|c| (c.acked_ns, c.revision)).collect();
     acked.sort_unstable();
     changes.sort_by_key(|change| change.asked_ns);
@@ -46,7 +46,7 @@ pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
     Ok(())
 }
 
-/// The event as an acknowledged change by a client. The registers' initial values do not count.
+/// Returns the event as a `Change` if it is a client's acknowledged write. The registers' initial values do not count.
 fn change(seen: &RegisterEvent) -> Option<Change<'_>> {
     match &seen.answer {
         Completion::Known { said: OpResult::Done { revision }, at_ns } if seen.client != NOBODY => {

@@ -1,4 +1,4 @@
-//! The events of a history: each client's operation, its result and their times.
+//! The events of a history. An event has a client's operation, its result, and the times of the call and the response.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +19,9 @@ pub enum Completion<Said> {
         said: Said,
         at_ns: u64,
     },
-    /// It may have taken effect at any time after it began, or never.
+    /// The operation may have taken effect at any time after it began, or never.
     Unknown,
-    /// It certainly had no effect.
+    /// The operation certainly had no effect.
     Failed,
 }
 
@@ -33,7 +33,7 @@ impl<Op, Said> Event<Op, Said> {
         }
     }
 
-    /// The latest time at which it can have taken effect.
+    /// The latest time at which the operation can have taken effect.
     pub fn over_ns(&self) -> u64 {
         match self.answer {
             Completion::Known { at_ns, .. } => at_ns,

@@ -24,8 +24,9 @@ pub trait Model {
     type Op: Clone + Debug;
     type Said: Clone + Debug;
 
-    /// The state after an operation with this response; `None` if the response is impossible in this state. An
-    /// operation with an unknown outcome is passed without a response, and is treated as applied.
+    /// Returns the state after `op`, or `None` if `op` cannot produce `response` in `state`.
+    ///
+    /// If the operation's outcome is unknown, `response` is `None` and the model treats the operation as applied.
     fn step(state: &Self::State, op: &Self::Op, response: Option<&Self::Said>) -> Option<Self::State>;
 }
 

@@ -1,4 +1,4 @@
-//! The model of a register with read, write and compare-and-set, whose revision grows with each change.
+//! The model of a register with read, write and compare-and-set. The register's revision grows with each change.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ pub struct Register;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RegisterState {
     value: String,
-    /// `None` after a change whose revision no client received.
+    /// The revision of the last change, or `None` if no client has received that revision.
     changed: Option<u64>,
     /// A lower bound: every later change has a larger revision.
     after: u64,

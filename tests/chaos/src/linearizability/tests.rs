@@ -81,7 +81,7 @@ fn classic_cases_are_classified_correctly() {
     );
 }
 
-/// Generates a linearizable history. One response in `unheard_in` is lost.
+/// Generates a linearizable history. Each response is lost with a probability of `1 / unheard_in`.
 fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) -> Vec<RegisterEvent> {
     let mut events = Vec::new();
     let (mut value, mut changed, mut revision) = (String::new(), 0, 0);
@@ -90,7 +90,7 @@ fn truthful(chance: &mut StdRng, ops: usize, clients: usize, unheard_in: u32) ->
     for number in 0..ops {
         let client = (0..clients).min_by_key(|client| (free[*client], *client)).unwrap();
         let asked_ns = free[client] + chance.random_range(1..20);
-        // The operation takes effect between its call and its response, and after all earlier ones.
+        // The operation takes effect between its call and its response, and after all earlier operations.
         done_ns = asked_ns.max(done_ns + 1) + chance.random_range(0..5);
         let at_ns = done_ns + chance.random_range(0..30);
         free[client] = at_ns;

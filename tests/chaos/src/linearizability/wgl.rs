@@ -1,6 +1,7 @@
 //! Wing and Gong's linearizability search with Lowe's memoisation.
 //!
-//! An operation is placed as early as possible, and no set of placed operations is tried twice in the same state.
+//! The search builds a sequential order of the operations, and places each operation as early as possible. It never
+//! tries the same combination of placed operations and model state twice.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -74,7 +75,7 @@ struct Node {
 struct Search<'a, M: Model> {
     key: &'a str,
     events: Vec<&'a EventOf<M>>,
-    /// In time order, after a sentinel head.
+    /// A sentinel head, followed by the calls and responses in time order.
     nodes: Vec<Node>,
     /// The index of each operation's response node.
     answers: Vec<Option<usize>>,
@@ -204,12 +205,13 @@ impl<'a, M: Model> Search<'a, M> {
                 Completion::Known { said: response, at_ns } => {
                     format!("{started:9.3} to {:9.3} ms  client {client}: {op:?} → {response:?}", ms(*at_ns))
                 }
-                _ => format!("{started:9.3} ms on  client {client}: {op:?} → unknown outcome"),
+                _ => format!("{started:9.3} ms onward  client {client}: {op:?} → unknown outcome"),
             }
         };
         let is_placed = |op: &usize| longest.contains(op);
         let open = (0..self.events.len()).filter(|op| !is_placed(op));
-        // The candidates for the next position: the operation that ended first, and all that overlap it.
+        // The candidates for the next position are the unplaced operation that ended first, and the unplaced
+        // operations that overlap it.
         let first_over = open.clone().map(|op| self.events[op].over_ns()).min().unwrap_or_default();
         let stuck = open.filter(|op| self.events[*op].asked_ns <= first_over);
         Contradiction {

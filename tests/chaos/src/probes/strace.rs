@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// strace on one process, from `attach` to `end`.
+/// A running strace that traces one process. `attach` starts it and `end` stops it.
 pub struct Trace {
     strace: Child,
     out: PathBuf,
@@ -54,12 +54,13 @@ impl Trace {
         let mut stderr = BufReader::new(stderr);
         stderr.read_line(&mut output)?;
         ensure!(output.contains("attached"), "strace did not attach: {output}");
-        // strace reports each new thread on stderr. Keep reading, or it would exit on a closed pipe and detach.
+        // strace reports each new thread on stderr. Keep reading the pipe, because strace would exit if the pipe were
+        // closed.
         std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
         Ok(Trace { strace, out, _folder: folder })
     }
 
-    /// Detaches from the process, which keeps running, and returns its calls.
+    /// Detaches from the process and returns the traced calls. The process keeps running.
     pub fn end(mut self) -> Result<Vec<Syscall>> {
         interrupt(&self.strace);
         let ended = self.strace.wait()?;
@@ -83,7 +84,7 @@ fn interrupt(strace: &Child) {
     kill_process(Pid::from_child(strace), Signal::INT).ok();
 }
 
-/// Parses strace's output. A call that is interleaved with another thread's is printed in two halves.
+/// Parses strace's output. If calls of two threads overlap, strace splits a call into two halves on separate lines.
 fn parse(text: &str) -> Vec<Syscall> {
     let mut halves: HashMap<&str, &str> = HashMap::new();
     let mut calls = Vec::new();
@@ -103,7 +104,8 @@ fn parse(text: &str) -> Vec<Syscall> {
     calls
 }
 
-/// Parses `1763942400.123456 fdatasync(7</var/lib/…>) = 0 <0.000300>`. The time and the file are in the first half.
+/// Parses a call such as `1763942400.123456 fdatasync(7</var/lib/…>) = 0 <0.000300>`. The start time and the file come
+/// from `first`, and the result and the duration from `last`. Both are the same line unless strace split the call.
 fn call(first: &str, last: &str) -> Option<Syscall> {
     let (began, rest) = first.split_once(' ')?;
     let (name, args) = rest.split_once('(')?;

@@ -1,4 +1,4 @@
-//! Every node's certificate is renewed and all peer connections are reopened: no client call fails.
+//! Renews every node's certificate and reopens all peer connections. No client call may fail.
 
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;

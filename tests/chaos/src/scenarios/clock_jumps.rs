@@ -1,4 +1,4 @@
-//! The leader's clock, then a follower's, jumps by an hour and returns.
+//! Makes the leader's clock jump by an hour and then corrects it. Then does the same to a follower's clock.
 //!
 //! The state machine's clock never goes back, request ids are still deduplicated, and responses stay linearizable.
 

@@ -1,7 +1,7 @@
-//! Only the leader's clock, then only a follower's, is an hour ahead or behind.
+//! Sets one node's clock an hour ahead or behind, first on the leader and then on a follower.
 //!
-//! Certificates stay valid, including those signed meanwhile. Request ids are still deduplicated, timestamps never
-//! decrease, local reads report their staleness, and responses stay linearizable.
+//! Certificates stay valid, even if they were signed while a clock was wrong. Request ids are still deduplicated,
+//! timestamps never decrease, local reads report their staleness, and responses stay linearizable.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ async fn odd(world: &mut ChaosFleet, who: NodeRole, jump: Jump, known: &CreateRe
     let clocks = world.clocks.as_ref().context("the fleet has no fake clocks")?;
     clocks.set(id, hours * HOUR_S)?;
     tokio::time::sleep(CLOCK_RELOAD_DELAY).await;
-    // New handshakes verify certificates in both directions with the wrong time.
+    // Force new handshakes, so that the node verifies certificates with its wrong clock, both as client and as server.
     break_connections(world, id).await;
     world.fleet.wait_whole().await?;
 
@@ -89,7 +89,8 @@ fn region(name: &str) -> CreateRegionRequest {
     }
 }
 
-/// Sends a request, and checks that a repetition is deduplicated.
+/// Sends a request to create a region. If the request was sent before, the registry must deduplicate it by its id
+/// instead of answering `AlreadyExists`.
 async fn create(api: &Api, order: &CreateRegionRequest) -> Result<()> {
     until("the request to succeed", TIMEOUT, async || match api.groups().create_region(order.clone()).await {
         Ok(_) => Ok(Some(Ok(()))),

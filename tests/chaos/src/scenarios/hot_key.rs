@@ -1,4 +1,4 @@
-//! A thousand clients increment one counter by compare-and-set: it matches the acknowledged increments.
+//! A thousand clients increment one counter by compare-and-set. The final value must match the acknowledged increments.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ const REGION: &str = "vn";
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// The longest deadline that the registry accepts.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
-/// Attempts per client. Several are needed, because only one client wins each value.
+/// Attempts per client. When many clients read the same value, only one can increment it, so each client tries several
+/// times.
 const TURNS: u64 = 3;
 
 pub async fn play() -> Result<()> {
@@ -46,7 +47,7 @@ pub async fn play() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The numbers of acknowledged increments and of those with an unknown outcome.
+/// How many increments were acknowledged, and how many have an unknown outcome.
 #[derive(Default)]
 struct IncrementCounts {
     acked: u64,

@@ -1,4 +1,4 @@
-//! Scripted scenarios: each injects one kind of fault in a fixed order and checks what must hold.
+//! Scripted scenarios. Each injects faults of one kind in a fixed order, and checks the invariants.
 //!
 //! `tests/integration/scenarios.rs` runs all of them.
 
@@ -20,8 +20,8 @@ use crate::chaos_fleet::{ChaosFleet, registry};
 use crate::faults::Fault;
 use crate::nemesis::{play, registers};
 
-/// Reports a scenario that cannot run on this machine, without failing. A passing test's output is hidden, so the line
-/// is also appended to the file in `REEVE_NOT_PLAYED`.
+/// Prints that a scenario cannot run on this machine, and lets the test pass. The output of a passing test is hidden,
+/// so the notice is also appended to the file that `REEVE_NOT_PLAYED` names.
 fn not_played(story: &str, why: &str) -> Result<()> {
     println!("not played: {story}: {why}");
     let Some(file) = std::env::var_os("REEVE_NOT_PLAYED") else {

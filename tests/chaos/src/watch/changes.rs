@@ -75,7 +75,7 @@ impl ChangeWorkload {
         Ok(revision)
     }
 
-    /// Makes one random change. Returns its revision if the response has it.
+    /// Makes one random change. Returns the change's revision if the response reports it.
     async fn one(&mut self) -> Result<Option<u64>, Status> {
         let tenant = slug(self.chance.random_range(0..TENANTS));
         let mut api = self.api.tenants();

@@ -9,7 +9,8 @@ use super::{Change, Stream, StreamMessage};
 /// A stream's progress.
 struct StreamPosition {
     after: u64,
-    /// Everything up to this revision was delivered or not requested. `None` until the listing is complete.
+    /// Every change up to this revision was either delivered, or happened before the stream's starting point. `None`
+    /// until the initial listing of tenants is complete.
     upto: Option<u64>,
     /// The last revision that was delivered as a change.
     last: u64,
@@ -26,7 +27,7 @@ pub fn verify(streams: &[Stream], acked: &BTreeSet<u64>) -> Result<()> {
     listings(streams, &truth)
 }
 
-/// Collects the changes of all streams, and checks that they agree on each revision.
+/// Collects the changes of all streams, and checks that the streams agree on the content of each revision.
 fn truth(streams: &[Stream]) -> Result<BTreeMap<u64, Change>> {
     let mut truth: BTreeMap<u64, Change> = BTreeMap::new();
     for stream in streams {
@@ -61,7 +62,7 @@ fn one(stream: &Stream, truth: &BTreeMap<u64, Change>) -> Result<()> {
                 ensure!(position.upto.is_none(), "unique: a tenant was listed outside of a listing")
             }
             StreamMessage::InitialDone(revision) => {
-                ensure!(position.upto.is_none(), "unique: a listing ended twice, or without being asked for");
+                ensure!(position.upto.is_none(), "unique: a listing ended twice, or was not requested");
                 (position.upto, position.last) = (Some(*revision), *revision);
             }
             StreamMessage::Delta(revision, _) => delta(&mut position, *revision, truth)?,
@@ -128,7 +129,7 @@ fn delivered(
     Ok(())
 }
 
-/// Checks that every acknowledged change within some stream's range was delivered.
+/// Checks that each acknowledged change was delivered, if any stream covers its revision.
 fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64>) -> Result<()> {
     let covered = |revision: u64| {
         streams.iter().any(|stream| {
@@ -143,8 +144,8 @@ fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64
     }
 }
 
-/// Checks that each listing equals the previous one plus the changes in between. It skips ranges that no stream
-/// covered, because their changes may be unknown.
+/// Checks that each listing equals the previous listing plus the changes in between. Skips a pair of listings unless
+/// the streams cover every revision between them, because some changes could otherwise be unknown.
 fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
     let mut all: Vec<(u64, Change, &Stream)> = streams.iter().filter_map(listing).collect();
     all.sort_by_key(|(revision, ..)| *revision);
@@ -203,7 +204,7 @@ fn listing(stream: &Stream) -> Option<(u64, Change, &Stream)> {
 }
 
 impl Stream {
-    /// The revisions that this stream covers completely: after the first value, and up to the second.
+    /// Returns `(from, to)`. This stream must have delivered every change with `from < revision <= to`.
     pub fn covers(&self) -> (u64, u64) {
         let mut from = (self.after > 0).then_some(self.after);
         let mut to = self.after;

@@ -32,7 +32,7 @@ pub type Change = BTreeMap<String, Option<Resolution>>;
 pub struct Stream {
     pub watcher: usize,
     pub node: u64,
-    /// The revision after which it resumed; 0 if it began with a listing.
+    /// The revision after which the stream resumed, or 0 if the stream began by listing all tenants.
     pub after: u64,
     pub messages: Vec<StreamMessage>,
 }

@@ -1,4 +1,4 @@
-//! Watchers with different behaviours that visit each node in turn until they have received every change.
+//! Watchers with different behaviours. Each watcher connects to the nodes in turn until it has received every change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub enum Behaviour {
     /// Reads promptly, and resumes after its last revision.
     Steady,
-    /// Reads each message late.
+    /// Sleeps briefly after each message.
     Slow,
     /// Disconnects occasionally, and resumes after its last revision.
     Restless,

@@ -28,7 +28,7 @@ pub struct AvailabilityWorkload {
 }
 
 impl AvailabilityWorkload {
-    /// One caller for each list of addresses.
+    /// Starts one client for each list of addresses.
     pub async fn begin(fleet: &Fleet, lists: Vec<Vec<String>>) -> Result<AvailabilityWorkload> {
         let hands = fake_agent::region(fleet, REGION, 1).await?;
         let (mut working, mut done) = (JoinSet::new(), Vec::new());

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 const WRITERS: usize = 3;
 const ACCOUNTS: i32 = 50;
 const PAUSE: Duration = Duration::from_millis(20);
-/// Needed because a connection to a lost host hangs.
+/// A write needs a timeout, because a connection to a lost host hangs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Counts the accounts whose terms have changed, or whose balance, entries or turnover do not match the transfers.
@@ -39,10 +39,10 @@ pub fn schema() -> PathBuf {
 
 #[derive(Default)]
 struct Record {
-    /// The number that each acknowledged transfer got from its sequence.
+    /// Maps the id of each acknowledged transfer to the number that the table's sequence assigned to it.
     acked: BTreeMap<String, i64>,
     acked_by_services: usize,
-    /// The errors of the writers that use the client.
+    /// The errors of the writers that use `reeve-client`.
     errors: Vec<String>,
     repeated_numbers: usize,
 }
@@ -55,7 +55,7 @@ pub struct Bank {
 }
 
 impl Bank {
-    /// Starts writers that find the tenant with this domain through the client.
+    /// Starts writers that use `reeve-client` to resolve the tenant with this domain.
     pub fn start(service: &Fleet, domain: &str) -> Result<Bank> {
         let (record, mut services) = (Arc::<Mutex<Record>>::default(), JoinSet::new());
         for _ in 0..WRITERS {
@@ -77,9 +77,10 @@ impl Bank {
         Ok(Bank { record, _services: services, fixed: JoinSet::new() })
     }
 
-    /// Replaces the direct writers, which ignore the registry, with one for each login. They keep reconnecting to the
-    /// same server. If that server accepts a write after the tenant has moved away, `check` reports the transfer as
-    /// lost.
+    /// Stops any earlier direct writers, and starts one direct writer for each login.
+    ///
+    /// A direct writer ignores the registry and keeps reconnecting to the same server. If that server accepts a write
+    /// after the tenant has moved away, `check` reports the transfer as lost.
     pub async fn write_directly(&mut self, logins: Vec<PgConnectOptions>) {
         self.fixed.shutdown().await;
         for login in logins {
@@ -97,12 +98,12 @@ impl Bank {
         }
     }
 
-    /// How many transfers the writers that use the client have made.
+    /// The number of acknowledged transfers that were made through `reeve-client`.
     pub fn acked_by_services(&self) -> usize {
         self.record.lock().acked_by_services
     }
 
-    /// The errors of the writers that use the client, since the last call of this method.
+    /// Returns and clears the errors of the writers that use `reeve-client`.
     pub fn take_errors(&self) -> Vec<String> {
         std::mem::take(&mut self.record.lock().errors)
     }
@@ -129,7 +130,7 @@ async fn transfer(session: impl PgExecutor<'_>, record: &Mutex<Record>) -> Resul
     let [payer, payee, amount] = [ACCOUNTS, ACCOUNTS, 1_000].map(|most| rand::rng().random_range(1..=most));
     let insert = "INSERT INTO transfer (id, payer, payee, amount) VALUES ($1, $2, $3, $4) RETURNING number";
     let insert = sqlx::query_scalar(insert).bind(&id).bind(payer).bind(payee);
-    // Fetch all rows, because the commit completes only after the last one.
+    // Use `fetch_all`, which waits for the statement to finish. PostgreSQL can return the row before it commits.
     let inserted: Result<Vec<i64>, _> = insert.bind(amount).fetch_all(session).await;
     let mut record = record.lock();
     if let Err(sqlx::Error::Database(error)) = &inserted {

@@ -20,10 +20,11 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The delay between two calls of one loop. Without it, instant refusals would cause a busy loop.
+/// How long each task sleeps between calls. Without the sleep, instant refusals would cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(2);
 const LARGE_BYTES: usize = 700_000;
-/// The source address of half-open connections, so that they count as another client's.
+/// The source address of the half-open connections. It differs from the address of the calls, so that the node counts
+/// these connections as coming from another client.
 const ELSEWHERE: &str = "127.0.0.2:0";
 
 /// The outcomes of the calls.
@@ -34,7 +35,7 @@ pub struct Counts {
     pub refused: AtomicU64,
     /// Rejected by a limit, without a retry delay.
     pub rude: AtomicU64,
-    /// Failed otherwise, such as by a closed connection or a deadline.
+    /// Failed for another reason, such as a closed connection or an expired deadline.
     pub broken: AtomicU64,
     pub half_open: AtomicU64,
 }
@@ -70,7 +71,7 @@ impl Flood {
             let (goes_on, counts) = (flood.goes_on.clone(), flood.counts.clone());
             flood.tasks.spawn(async move {
                 while goes_on.load(Relaxed) {
-                    // The node eventually closes it, and the loop opens the next one.
+                    // The node eventually closes the connection, and the loop then opens a new one.
                     if half_open(target).await.is_ok() {
                         counts.half_open.fetch_add(1, Relaxed);
                     }

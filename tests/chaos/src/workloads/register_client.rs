@@ -15,9 +15,10 @@ use super::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 use crate::linearizability::register::{Op, OpResult};
 use crate::linearizability::{Completion, Event};
 
-/// A call that takes longer has an unknown outcome.
+/// The timeout of a call. A call that times out has an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between a client's operations. It keeps a history of several minutes small enough to check.
+/// The delay between a client's operations. It keeps the history small enough to check, even after a run of several
+/// minutes.
 const PAUSE_MS: std::ops::Range<u64> = 1..20;
 
 pub(crate) struct Client {

@@ -1,4 +1,5 @@
-//! Uses tenants' display names as registers to read, write and compare-and-set, and records the history.
+//! Uses each tenant's display name as a register. Clients run reads, writes and compare-and-sets on the registers, and
+//! record the history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +22,7 @@ const REGION: &str = "vn";
 const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of the reads at the start and the end of a history.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum age of a local read that is not flagged as stale.
+/// A node must flag a local read as stale if the data is older than this.
 pub const GLANCE_MAX: Duration = Duration::from_millis(500);
 
 /// The client number of the initial writes and the final reads.
@@ -102,7 +103,7 @@ impl Registers {
         seen.iter().filter(|event| event.response().is_some()).count()
     }
 
-    /// The time by which both a write and a read that started after `from` had succeeded.
+    /// The earliest time by which both a write and a read had succeeded. Only calls that started after `from` count.
     pub fn served(&self, from: Duration) -> Option<Duration> {
         let from_ns = from.as_nanos() as u64;
         let seen = self.seen.lock();

@@ -10,13 +10,13 @@ use tokio::task::JoinSet;
 
 const WRITERS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(25);
-/// An expression for the timeline that the server writes on.
+/// An SQL expression that returns the server's current timeline.
 pub(super) const TIMELINE: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
 
 /// One acknowledged row.
 #[derive(Clone, Debug)]
 pub struct AckedRow {
-    /// The column `text` of its row in `note`.
+    /// The row's id, which is stored in the column `note.text`.
     pub id: String,
     pub timeline: i32,
     pub began: Instant,
@@ -62,7 +62,7 @@ impl RowWriters {
         gaps.max().unwrap_or_default()
     }
 
-    /// Why writes failed. Each of those rows may or may not exist.
+    /// The errors of the failed writes. The row of a failed write may or may not exist.
     pub fn errors(&self) -> Vec<String> {
         self.record.lock().errors.clone()
     }
@@ -90,7 +90,7 @@ async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
     let insert = async {
         let pool = service.pool(&resolution, Access::Write).await?;
         let sql = format!("INSERT INTO note (hospital, text) VALUES ('writer', $1) RETURNING {TIMELINE}");
-        // Fetch all rows, because the commit completes only after the last one.
+        // Use `fetch_all`, which waits for the statement to finish. PostgreSQL can return the row before it commits.
         let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(id).fetch_all(&pool).await?;
         rows.first().copied().context("no row was inserted")
     };

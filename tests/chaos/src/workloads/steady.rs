@@ -1,4 +1,5 @@
-//! Continuous writers and readers that retry only retryable errors and track every acknowledged write.
+//! Clients that write and read continuously. They retry only after transient errors, and record every acknowledged
+//! write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tonic::{Request, Status};
 
 const WRITERS: usize = 4;
 const READERS: usize = 3;
-/// The timeout of one attempt, which covers an election. All attempts together cover a node's restart.
+/// The timeout of one attempt. One attempt outlasts an election, and `TRIES_MAX` attempts outlast a node's restart.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 6;
 
@@ -76,7 +77,7 @@ impl SteadyWorkload {
         self.acked.lock().len()
     }
 
-    /// Stops the clients, and checks that every node has all acknowledged writes. Returns their number.
+    /// Stops the clients, and checks that every node has all acknowledged writes. Returns the number of those writes.
     pub async fn end(mut self, fleet: &Fleet) -> Result<usize> {
         self.is_over.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -98,7 +99,7 @@ async fn write(api: &Api, number: usize, acked: &AckedWrites, is_over: &AtomicBo
             break;
         }
         let name = format!("w{number}-{count}");
-        create_region(api, &name).await.with_context(|| format!("making {name}"))?;
+        create_region(api, &name).await.with_context(|| format!("creating region {name}"))?;
         acked.lock().insert(name);
     }
     Ok(())

@@ -20,12 +20,12 @@ use tonic::{Code, Request, Status};
 use crate::cluster::{CHANNEL, REGIONS};
 use crate::history::{Call, Fence, Level, Outcome, Recorder, ResolveRecord, TenantAction};
 
-/// The timeout of one attempt, which covers an election. All attempts together outlast every injected fault.
+/// The timeout of one attempt. One attempt outlasts an election, and `TRIES_MAX` attempts outlast any injected fault.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 12;
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Drives one tenant through its lifecycle, using any node that serves.
+/// Drives one tenant through its lifecycle, using any available node.
 pub struct TenantLifecycle<'a> {
     pub api: &'a Api,
     pub recorder: &'a Recorder,
@@ -34,7 +34,8 @@ pub struct TenantLifecycle<'a> {
 }
 
 impl<'a> TenantLifecycle<'a> {
-    /// The n-th tenant of the client `teller`. Regions are assigned in round-robin order.
+    /// The lifecycle of the n-th tenant of the client named `teller`. Tenants are assigned to regions in round-robin
+    /// order.
     pub fn new(api: &'a Api, recorder: &'a Recorder, teller: &str, n: usize) -> TenantLifecycle<'a> {
         TenantLifecycle { api, recorder, slug: format!("{teller}-{n}"), region: REGIONS[n % REGIONS.len()] }
     }
@@ -43,7 +44,8 @@ impl<'a> TenantLifecycle<'a> {
         domain(&self.slug)
     }
 
-    /// Creates the tenant. An acknowledged request is sent once more, and must get the same response.
+    /// Creates the tenant. Once the request is acknowledged, sends it again and checks that it returns the same
+    /// operation.
     pub async fn create(&self) -> Result<()> {
         let order = tenants::order(&self.slug, &self.domain(), self.region, CHANNEL);
         let send = || async {
@@ -57,7 +59,7 @@ impl<'a> TenantLifecycle<'a> {
             return Ok(());
         };
         let again = with_retries(send).await.context("repeating the request")?;
-        ensure!(again.id == operation, "one request made operations {operation} and {}", again.id);
+        ensure!(again.id == operation, "one request created two operations, {operation} and {}", again.id);
         self.end(&operation).await
     }
 
@@ -219,7 +221,7 @@ pub async fn ask(
                     resolution.write.iter().map(|host| format!("{}:{}", host.host, host.port)).collect();
                 (answer.freshness.map(|freshness| freshness.revision), hosts, resolution.group)
             }
-            // This response has no host. In this workload, only the fence can cause it.
+            // Record this refusal as a response without hosts. In this workload, only the fence can cause the refusal.
             Err(status) if reason(&status) == Some(ErrorReason::TenantNotServing) => {
                 (None, Vec::new(), group.to_owned())
             }
@@ -239,8 +241,8 @@ pub async fn ask(
     Ok(())
 }
 
-/// Fences a group and waits until every node and PostgreSQL enforce the fence. Then unfences it and waits until they
-/// all serve it again. `login` belongs to a tenant in the group.
+/// Fences a group, and waits until every node and PostgreSQL enforce the fence. Then unfences the group, waits until
+/// every node returns its hosts again, and checks that a login succeeds. `login` belongs to a tenant in the group.
 pub async fn fence_for_a_while(
     fleet: &Fleet,
     recorder: &Recorder,
@@ -292,7 +294,7 @@ pub async fn fence_for_a_while(
     Ok(PgConnection::connect_with(login).await?.close().await?)
 }
 
-/// Waits until every node has given several more responses of this kind.
+/// Waits until every node has sent several more responses for `group` that match `wanted`.
 async fn answers_after(
     recorder: &Recorder,
     group: &str,

@@ -1,7 +1,7 @@
 //! Tries to write on every member of a group, as a client that ignores the registry and bypasses network faults.
 //!
-//! It keeps its sessions open, also on standbys. By default its commits wait for no standby, so it succeeds on any
-//! primary that has not been stopped.
+//! The sampler keeps a session open on each member, including the standbys. By default its commits do not wait for a
+//! standby, so its writes succeed on any primary that is still running.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,8 @@ pub struct WriteSampler {
     tasks: JoinSet<()>,
 }
 
-/// A tenant's current login, with the server's certificate verified. The caller sets the port.
+/// Returns connection options that use a tenant's current credentials and verify the server's certificate. The caller
+/// sets the port.
 pub async fn login(service: &reeve_client::Fleet, domain: &str) -> Result<PgConnectOptions> {
     let resolution = tenants::wait_resolved(service, domain).await?;
     let request = GetCredentialRequest { tenant_id: resolution.tenant.to_string(), ..Default::default() };
@@ -75,9 +76,10 @@ impl WriteSampler {
         });
     }
 
-    /// Makes the sampler's commits wait for standbys, like any other client's. Use this when a whole host is frozen.
-    /// After the thaw, the old primary runs for a moment before its guard stops it, and would accept a commit that does
-    /// not wait.
+    /// Makes the sampler's commits wait for standbys, as the commits of other clients do.
+    ///
+    /// Use this in tests that freeze a whole host. When the host resumes, the old primary runs for a moment before the
+    /// guard process stops it. In that moment, the old primary would accept a commit that does not wait for a standby.
     pub fn use_synchronous_commits(&self) {
         self.shared.is_synchronous.store(true, Ordering::SeqCst);
     }

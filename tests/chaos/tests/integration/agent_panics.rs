@@ -1,4 +1,5 @@
-//! A task of the agent that panics or returns ends the process. A panic in a step fails only that attempt.
+//! The agent exits if one of its background tasks panics or returns. If an operation's step panics, only that attempt
+//! of the step fails.
 
 use std::fs;
 use std::time::Duration;

@@ -25,8 +25,10 @@ fn running_in(dir: &str) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// The processes that still run after a fleet has stopped. pgBackRest's workers get time to exit. After an interrupted
-/// base backup they exit by themselves, once they notice that their main process has ended.
+/// Returns the processes that still run after a fleet has stopped.
+///
+/// If only pgBackRest's workers are left, this waits for them. After an interrupted base backup, the workers exit by
+/// themselves once they notice that their main process has ended.
 fn left_running_in(dir: &str) -> Result<BTreeSet<String>> {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
@@ -76,7 +78,7 @@ fn demo_exits_successfully_by_itself() -> Result<()> {
 fn a_development_fleet_is_gone_after_an_interrupt() -> Result<()> {
     let home = tempfile::tempdir()?;
     let (_, tenants) = run_dev(reachable(&home)?, &[], &["tenant", "ls"])?;
-    ensure!(tenants.contains("cho-ray"), "the context does not reach the fleet: {tenants}");
+    ensure!(tenants.contains("cho-ray"), "the CLI cannot reach the fleet with the saved context: {tenants}");
     Ok(())
 }
 
@@ -93,7 +95,8 @@ fn a_persisted_development_fleet_comes_back_with_its_standbys_and_gains_more() -
     Ok(())
 }
 
-/// Starts `reeve dev`, runs one command against it, and interrupts it. Returns what each of the two printed.
+/// Starts `reeve dev`, runs one command against it, and interrupts `reeve dev`. Returns the banner of `reeve dev` and
+/// the command's output.
 fn run_dev(home: &Path, options: &[&str], command: &[&str]) -> Result<(String, String)> {
     let context = home.join("config.toml");
     let mut dev = Command::new(program("reeve")?)

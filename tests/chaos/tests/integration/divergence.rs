@@ -1,4 +1,5 @@
-//! A node whose state diverges is detected, stopped and reported by the others. No other node is stopped.
+//! If a node's state diverges, the cluster detects it. Only the diverged node stops, and the other nodes report the
+//! divergence.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ async fn without(odd: u64) -> Result<Fleet> {
         Ok((!strayed.is_running()).then_some(()))
     })
     .await?;
-    ensure!(strayed.exit_code() == Some(FATAL), "it ended with {:?}", strayed.exit_code());
+    ensure!(strayed.exit_code() == Some(FATAL), "the node exited with {:?}", strayed.exit_code());
     Ok(fleet)
 }
 
@@ -53,7 +54,7 @@ async fn diverged_node_is_stopped_and_refuses_to_restart() -> Result<()> {
     let log = std::fs::read_to_string(strayed.log())?;
     ensure!(
         log.contains("diverged.json prevents this node from starting"),
-        "its log does not give the reason"
+        "the node's log does not give the reason"
     );
     let others = fleet.nodes().iter().filter(|node| node.id() != 3);
     ensure!(others.into_iter().all(|node| node.is_running()), "a healthy node exited");

@@ -1,4 +1,4 @@
-//! Tenants end to end, with three real nodes, real agents and real PostgreSQL.
+//! Tests the tenant lifecycle end to end, with three real nodes, real agents and real PostgreSQL.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -116,7 +116,7 @@ async fn a_request_happens_once(fleet: &Fleet) -> Result<()> {
     leader_killed::mend(fleet, dead).await
 }
 
-/// A stream and its successor, resumed after the leader is killed, together deliver every change once.
+/// Checks that a watch delivers every change exactly once, even if it is resumed after the leader was killed.
 async fn a_watch_resumes_without_a_gap(fleet: &Fleet) -> Result<()> {
     let api = Api::connect(&fleet.addresses(), &fleet.enroll(Role::Service, "watcher", &[]).await?)?;
     let (mut after, mut seen) = (0, Vec::new());
@@ -160,7 +160,8 @@ async fn a_watch_resumes_without_a_gap(fleet: &Fleet) -> Result<()> {
     leader_killed::mend(fleet, dead).await
 }
 
-/// Reads until enough changes have arrived (true) or the stream ends (false), and tracks the last revision.
+/// Reads a watch stream, and keeps the last received revision in `after`. Returns true once enough changes have
+/// arrived, or false if the stream ends first.
 async fn listen(
     api: &Api,
     after: &mut u64,
@@ -262,7 +263,7 @@ async fn a_tenant_leaves_without_a_trace(fleet: &Fleet) -> Result<()> {
     );
     let left = fleet.postgres("vn-1")?.ask("postgres", &sql).await?;
     ensure!(left.is_empty(), "{left} is left");
-    // Its name is free again, and another tenant gets another database.
+    // The deleted tenant's slug is free again. A new tenant with that slug gets a different database.
     let again = onboard(fleet.api(), "only-one", "vn").await?;
     ensure!(&again != id, "the new tenant reuses the deleted tenant's database");
     Ok(())

@@ -7,7 +7,7 @@ use reeve_local::{Fleet, ProxyMode};
 pub async fn inject(fleet: &Fleet) -> Result<u64> {
     let leader = fleet.leader().await?.id();
     let follower = fleet.nodes().iter().map(|node| node.id()).find(|id| *id != leader);
-    let follower = follower.context("a fleet of one has no follower")?;
+    let follower = follower.context("a fleet with a single node has no follower")?;
     fleet.hops().set_around(&format!("n{follower}"), ProxyMode::Freeze);
     Ok(follower)
 }

@@ -1,9 +1,9 @@
 //! Drops real packets with nftables, so that TCP retransmits with backoff and reports no error.
 //!
-//! Dropping all of them simulates a lost host, which sends no reset and refuses no connection.
+//! Dropping all packets simulates a lost host, which neither resets nor refuses connections.
 //!
-//! Each link has its own proxy port, so rules select links by port. The rules are in a table that the kernel removes
-//! when the `nft` process that owns it exits, even if this process is killed.
+//! Each link has its own proxy port, so the rules select links by port. The rules are in a table that a child `nft`
+//! process owns. The kernel removes the table when `nft` exits, so no rule is left even if the test process is killed.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -21,7 +21,7 @@ const ALL: u8 = 100;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Drops packets until this value is dropped.
+/// A guard for the nftables rules. Packets are lost for as long as the guard exists.
 pub struct PacketLoss {
     table: String,
     nft: Child,
@@ -103,7 +103,7 @@ fn is_there(nft: &Child) -> bool {
 
 impl Drop for PacketLoss {
     fn drop(&mut self) {
-        // Closing its input ends nft, which removes its table.
+        // nft exits when its input is closed, and the kernel then removes the table.
         drop(self.nft.stdin.take());
         if let Err(error) = self.nft.wait() {
             eprintln!("cannot wait for nft to exit, so it may still drop packets: {error}");
@@ -111,11 +111,11 @@ impl Drop for PacketLoss {
     }
 }
 
-/// The proxy ports of the links with an end that matches `is_meant`.
+/// Returns the proxy port of each link for which `is_meant` accepts the name of either end.
 fn ports(fleet: &Fleet, is_meant: impl Fn(&str) -> bool) -> Result<BTreeSet<u16>> {
     let mut ports = BTreeSet::new();
     for name in fleet.hops().names() {
-        let (from, to) = name.split_once("->").context("a link without two ends")?;
+        let (from, to) = name.split_once("->").context("a link's name does not have the form `from->to`")?;
         if is_meant(from) || is_meant(to) {
             let address = fleet.hops().get(name)?.address();
             let port = address.rsplit_once(':').map(|(_, port)| port.parse());
@@ -125,7 +125,7 @@ fn ports(fleet: &Fleet, is_meant: impl Fn(&str) -> bool) -> Result<BTreeSet<u16>
     Ok(ports)
 }
 
-/// Drops every packet to and from a node, including its clients'.
+/// Drops every packet to and from a node, including the traffic of its clients.
 pub fn lose_host(fleet: &Fleet, id: u64) -> Result<PacketLoss> {
     let host = format!("n{id}");
     PacketLoss::on(&ports(fleet, |end| end == host)?, ALL)
@@ -150,7 +150,8 @@ pub async fn host(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Resu
     }
     let id = world.id(who).await?;
     let loss = lose_host(&world.fleet, id)?;
-    // Kill it after the rules are in place, so that the kernel's resets are dropped too.
+    // The kernel resets the connections of a killed process. Kill the node only after the rules are in place, so that
+    // those resets are dropped too.
     world.fleet.node(id)?.kill9()?;
     tokio::time::sleep(long).await;
     ensure!(loss.lost() > 0, "no packet of node {id} was dropped");

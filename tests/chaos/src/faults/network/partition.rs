@@ -1,6 +1,6 @@
 //! Cuts links between nodes: in both directions, in one direction, or intermittently.
 //!
-//! Clients still reach every node, including a partitioned leader, unless it is isolated.
+//! Only `isolate` also cuts off clients. With the other faults, clients reach every node, even a partitioned leader.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ pub async fn isolate(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> R
     Ok(())
 }
 
-/// Drops what the other nodes send to a node. Its own messages still arrive.
+/// Drops all messages from the other nodes to one node. The messages that this node sends still arrive.
 pub async fn hears_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     for other in world.others(id) {
@@ -40,7 +40,7 @@ pub async fn hears_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration)
     Ok(())
 }
 
-/// Drops what a node sends to the other nodes. Their messages still arrive.
+/// Drops all messages from one node to the other nodes. This node still receives their messages.
 pub async fn reaches_nobody(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     for other in world.others(id) {
@@ -67,7 +67,7 @@ pub async fn bridge(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Cuts and heals a node's links to the other nodes ten times a second.
+/// Alternately cuts and heals a node's links to the other nodes. The links change state ten times a second.
 pub async fn flap(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {
     let id = world.id(who).await?;
     let end = Instant::now() + long;

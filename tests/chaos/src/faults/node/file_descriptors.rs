@@ -8,7 +8,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// The exit status of a node that ran out of disk space or file descriptors, and may be restarted.
+/// The exit status of a node that ran out of disk space or file descriptors. Such a node may be restarted.
 const TEMPORARY_FAILURE: i32 = 75;
 
 /// Returns whether the node exited and was restarted. A node exits if it must open a file to change its Raft log.

@@ -44,9 +44,11 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     Ok(())
 }
 
-/// Kills a follower, lets the others continue, and then kills them too. The old leader and the outdated follower
-/// restart first, and the up-to-date followers later. Meanwhile messages between nodes are delayed, so that clients'
-/// requests arrive before the two restarted nodes have established which entries are committed.
+/// Kills a follower, lets the other nodes continue, and then kills them too. The old leader and the outdated follower
+/// restart first, and the up-to-date followers restart later.
+///
+/// While only the first two nodes run, messages between nodes are delayed. Client requests therefore arrive before
+/// these two nodes know which entries are committed.
 pub async fn all_to_rise_without_a_witness(world: &mut ChaosFleet, long: Duration) -> Result<()> {
     let leader = world.id(NodeRole::Leader).await?;
     let away = world.id(NodeRole::Follower).await?;

@@ -8,7 +8,7 @@ pub async fn inject(fleet: &Fleet) -> Result<(u64, u64)> {
     let dead = fleet.leader().await?;
     dead.kill9()?;
     let new_leader = fleet.leader().await?.id();
-    ensure!(new_leader != dead.id(), "node {new_leader} leads although it is dead");
+    ensure!(new_leader != dead.id(), "node {new_leader} is the leader although it was killed");
     Ok((dead.id(), new_leader))
 }
 

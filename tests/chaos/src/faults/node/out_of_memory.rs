@@ -1,4 +1,4 @@
-//! Limits a node's memory with a cgroup, so that the kernel kills it.
+//! Limits a node's memory with a cgroup, so that the kernel kills the node.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use reeve_local::Node;
 /// The root of memory cgroups in cgroup v1. `SECOND` is the root in v2.
 const FIRST: &str = "/sys/fs/cgroup/memory";
 const SECOND: &str = "/sys/fs/cgroup";
-/// How much more memory the node may use. Cgroups count only the memory that a process allocates after it has joined.
+/// How much more memory the node may use. A cgroup counts only the memory that a process allocates after joining it.
 const LEFT_BYTES: u64 = 1 << 20;
 
 /// A memory cgroup for one process, removed when this value is dropped.
@@ -37,13 +37,13 @@ impl MemoryCgroup {
         let made = MemoryCgroup { group, counts };
         std::fs::write(made.group.join(limit), LEFT_BYTES.to_string())
             .context("cannot set the memory limit")?;
-        // Disable swap, or the process would only slow down.
+        // Disable swap. With swap, the process would slow down instead of being killed.
         let swap = if is_first { "memory.swappiness" } else { "memory.swap.max" };
         std::fs::write(made.group.join(swap), "0").ok();
         Ok(made)
     }
 
-    /// Moves a node into a new cgroup that allows it little more memory.
+    /// Moves a node into a new cgroup, in which the node can allocate only `LEFT_BYTES` more.
     pub fn around(node: &Node) -> Result<MemoryCgroup> {
         let made = MemoryCgroup::group()?;
         let pid = node.pid().context("the node is not running")?;

@@ -1,4 +1,4 @@
-//! Lets a node run for only a tenth of the time, which delays its applies, flushes, responses and votes.
+//! Lets a node run for only a tenth of the time, so that it is slow to apply entries, flush, respond and vote.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! All nodes stop gracefully, and later are killed at once: they recover unaided and lose nothing.
+//! Stops all nodes gracefully, and later kills them all at the same time. After each restart, the nodes must recover
+//! without help and without losing data.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! A majority with the leader, then every node, is killed under load: acknowledged writes survive.
+//! Under load, kills a majority that includes the leader, and later kills every node. Acknowledged writes must survive.
 
 use anyhow::Result;
 

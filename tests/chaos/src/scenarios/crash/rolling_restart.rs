@@ -1,4 +1,4 @@
-//! Each node is restarted twice with SIGTERM: no call fails and no acknowledged write is missed.
+//! Restarts each node twice with SIGTERM. No call may fail, and no read may miss an acknowledged write.
 
 use anyhow::Result;
 

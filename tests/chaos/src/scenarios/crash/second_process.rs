@@ -48,8 +48,8 @@ fn ended_with(ended: &Output, why: &str) -> Result<()> {
     let output = [&ended.stdout[..], &ended.stderr[..]].concat();
     let output = String::from_utf8_lossy(&output);
     println!("{}", output.lines().last().unwrap_or_default());
-    ensure!(!ended.status.success(), "it exited successfully: {output}");
-    ensure!(output.contains(why), "{why:?} is missing in its output: {output}");
+    ensure!(!ended.status.success(), "the process exited successfully: {output}");
+    ensure!(output.contains(why), "{why:?} is missing from the process's output: {output}");
     Ok(())
 }
 

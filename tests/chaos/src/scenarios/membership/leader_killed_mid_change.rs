@@ -50,9 +50,11 @@ pub async fn play() -> Result<()> {
     world.shutdown().await
 }
 
-/// Kills the leader once it has begun this change of a node, waits for another leader, and starts the old one again.
+/// Kills the leader once it has begun the membership change `change` for `node`. Then waits for a new leader, and
+/// restarts the old leader.
 ///
-/// Returns the node's role as the old leader last saw it. Until a promotion is committed, the node is a learner.
+/// Returns the role of `node` as the old leader last saw it. That role is still learner if a promotion was not
+/// committed yet.
 async fn kill_leader_during(world: &mut ChaosFleet, change: &str, node: u64) -> Result<Option<Role>> {
     let id = world.id(NodeRole::Leader).await?;
     let (leader, hops) = (world.fleet.node(id)?, world.fleet.hops());

@@ -1,4 +1,5 @@
-//! The leader is removed, twice: clients continue, no id is reused, and responses stay linearizable.
+//! Replaces the current leader with a new node, twice. Clients keep working, no node id is reused, and responses stay
+//! linearizable.
 
 use anyhow::{Result, ensure};
 

@@ -1,6 +1,6 @@
-//! Every node is replaced in turn, while each client knows one old and one new address.
+//! Replaces every node in turn. Each client knows only the addresses of one old node and of its replacement.
 //!
-//! No call fails, no acknowledged write is lost, and the old ids are gone.
+//! No call fails, no acknowledged write is lost, and the old node ids are gone from the cluster.
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::GetClusterRequest;

@@ -1,4 +1,4 @@
-//! The leader and a follower are cut off from each other, but both reach the third node: responses stay linearizable.
+//! The leader and a follower are cut off from each other, but both reach the third node. Responses stay linearizable.
 
 use anyhow::Result;
 

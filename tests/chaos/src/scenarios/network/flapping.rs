@@ -1,4 +1,4 @@
-//! Links break and heal ten times a second: leaders may change, but responses stay linearizable.
+//! Links switch between cut and healed ten times a second. The leader may change, but responses stay linearizable.
 
 use anyhow::Result;
 

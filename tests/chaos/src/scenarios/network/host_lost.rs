@@ -1,4 +1,4 @@
-//! The leader's host, then a follower's, vanishes without a reset.
+//! The leader's host vanishes without resetting its TCP connections. Then the same happens to a follower's host.
 //!
 //! Clients that know the other nodes see no failed call, and responses stay linearizable.
 
@@ -12,7 +12,8 @@ use crate::faults::Fault;
 use crate::faults::network::packet_loss;
 use crate::workloads::availability::AvailabilityWorkload;
 
-/// Longer than a client's timeout for a silent node, and than two elections.
+/// How long the host stays lost. This is longer than a client waits for an unresponsive node, and longer than two
+/// elections take.
 const LONG: Duration = Duration::from_secs(4);
 const CALLERS: usize = 3;
 

@@ -1,4 +1,5 @@
-//! A node can only send, or only receive: clients still reach it, and its responses must stay correct.
+//! A node's links to the other nodes work in one direction only. Clients still reach the node, and its responses must
+//! stay correct.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! A follower installs a snapshot over links so slow that the log is compacted again meanwhile.
+//! A follower receives a snapshot over links so slow that the leader compacts its log again during the transfer.
 //!
 //! The follower is also paused during a transfer. The other nodes keep working, and the follower catches up in the end.
 
@@ -14,13 +14,14 @@ use crate::nemesis::{play_while, registers};
 use crate::probes::metrics::metric;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// More than twice as many entries as the log keeps.
+/// How many entries the cluster commits while the follower lags. This is more than twice as many as the log keeps.
 const FAR: u64 = 100;
 const SNAPSHOT_ENTRIES: &str = "20";
 const TRAILING_ENTRIES: &str = "2";
-/// The link delay. A snapshot transfer takes three one-way trips, in which the leader compacts its log again.
+/// The link delay. A snapshot transfer takes three one-way trips, which is long enough for the leader to compact its
+/// log again.
 const SLOW: Duration = Duration::from_millis(250);
-/// Three election timeouts.
+/// How long the follower is paused: three election timeouts.
 const STOPPED: Duration = Duration::from_millis(1_500);
 const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
 
@@ -59,7 +60,8 @@ pub async fn play() -> Result<()> {
         })
         .await?;
 
-        // While the first snapshot is transferred, the leader purges the entries after it. So a second one is needed.
+        // During the first transfer, the leader purges the log entries that follow that snapshot. The follower
+        // therefore needs a second snapshot.
         until("a second snapshot", TIMEOUT, async || Ok((taken_in(node).await? >= 2).then_some(()))).await?;
         let now = applied(world).await?;
         goes_on(world, now + FAR).await?;

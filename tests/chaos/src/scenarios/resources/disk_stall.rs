@@ -1,4 +1,7 @@
-//! Each flush takes five seconds on the leader, then on a follower, then 300 ms on all: nothing is acknowledged early.
+//! Slows down disk flushes. No write may be acknowledged too early.
+//!
+//! Each flush takes five seconds, first on the leader and then on a follower. Finally, each flush takes 300 ms on all
+//! nodes.
 
 use anyhow::Result;
 

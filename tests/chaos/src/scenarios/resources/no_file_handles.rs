@@ -1,7 +1,7 @@
 //! The leader, then a follower, runs out of file descriptors while connections break.
 //!
-//! Responses stay correct, and all nodes recover when descriptors are available again. Only a node that must
-//! truncate its log exits, with the status that asks for a restart.
+//! Responses stay correct, and all nodes recover when descriptors are available again. A node may exit only if it has
+//! to truncate its Raft log, which requires opening a file. Its exit status must then indicate a temporary failure.
 
 use std::time::Duration;
 

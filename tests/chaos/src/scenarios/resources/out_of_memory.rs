@@ -1,4 +1,4 @@
-//! The kernel kills the leader, then a follower, for lack of memory while it writes snapshots.
+//! The OOM killer kills a node that is busy writing snapshots: first the leader, and then a follower.
 //!
 //! No acknowledged write is lost, no partial snapshot is loaded, and the node restarts from its data folder.
 
@@ -31,7 +31,7 @@ pub async fn play() -> Result<()> {
             until("the node to be OOM-killed", TIMEOUT, async || Ok((!node.is_running()).then_some(())))
                 .await?;
             ensure!(node.exit_code().is_none(), "the node exited by itself: {:?}", node.exit_code());
-            ensure!(group.ended()? > 0, "it was not killed by the OOM killer");
+            ensure!(group.ended()? > 0, "the node was not killed by the OOM killer");
             drop(group);
             node.start()?;
             world.fleet.wait_whole().await.context("after the memory limit was removed")?;

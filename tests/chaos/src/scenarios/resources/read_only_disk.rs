@@ -1,4 +1,4 @@
-//! The leader's file system turns read-only: it exits with a clear error and another node takes over.
+//! The leader's file system turns read-only. The leader exits with a clear error, and another node takes over.
 //!
 //! No acknowledged write is lost, and the node returns once the disk is repaired.
 
@@ -36,13 +36,13 @@ pub async fn play() -> Result<()> {
         disks[0].abort()?;
         until("the node that cannot write to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(())))
             .await?;
-        ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
+        ensure!(node.exit_code() == Some(FATAL), "the node exited with {:?}", node.exit_code());
         let output = std::fs::read_to_string(node.log())?.split_off(before);
-        // A flush in progress fails with an I/O error, and a later one because the file system is read-only.
+        // A flush that is already in progress fails with an I/O error. A later flush fails with the read-only error.
         let reasons = ["Read-only file system", "Input/output error"];
         ensure!(
             reasons.iter().any(|reason| output.contains(reason)),
-            "its log does not give the reason: {output}"
+            "the node's log does not give the reason: {output}"
         );
         world.fleet.leader().await?;
         disks[0].mend()?;

@@ -1,4 +1,5 @@
-//! A node detects and names corrupted files, stays down if it must, and recovers from the other nodes.
+//! A node detects corrupted files and reports their names. It refuses to start if it cannot run safely, and it
+//! recovers the data from the other nodes.
 //!
 //! Damaged data is never used, and no acknowledged write is lost.
 
@@ -37,7 +38,7 @@ async fn write(fleet: &Fleet, names: &str, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// A follower other than node 1. Node 1 has no seed addresses in its configuration, which `rejoin` needs.
+/// Returns a follower other than node 1. `rejoin` needs seed addresses, and node 1's configuration has none.
 async fn follower(fleet: &Fleet) -> Result<&Node> {
     let leader = fleet.leader().await?.id();
     fleet.node(if leader == 3 { 2 } else { 3 })
@@ -127,7 +128,7 @@ async fn node_with_a_damaged_log_stays_down_until_rejoin_gives_it_a_new_id() -> 
     ensure!(done.status.success(), "{text}");
     ensure!(text.contains(&format!("joined as node 4 (it was node {old})")), "{text}");
     ensure!(!text.contains("remove-node"), "the old id must already be removed: {text}");
-    // Its configuration still has the old id.
+    // The node must start although its configuration still has the old id.
     victim.start()?;
     until("the new node among three voters", TIMEOUT, async || {
         let nodes = cluster(victim).await?.nodes;
@@ -168,7 +169,7 @@ async fn damaged_archive_is_repaired_from_the_other_nodes() -> Result<()> {
         let text = log(victim)?.split_off(before);
         noticed += usize::from(text.contains(DAMAGE) && text.contains("archive/sled/"));
     }
-    ensure!(noticed > 0, "no flip was detected; all of them may have hit unused data");
+    ensure!(noticed > 0, "no flipped bit was detected; all flips may have hit unused data");
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
 }
@@ -232,7 +233,8 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     flip(&newest, middle, 3)?;
     until("a snapshot in place of the damaged one", TIMEOUT, async || {
         let aside = files(&folder, |name| name.ends_with(".damaged"))?.len();
-        // The replacement may have the same index, or a later one if a snapshot was already in progress.
+        // The new snapshot has the same index as the damaged one, or a later index if a snapshot was already in
+        // progress.
         Ok((aside == 1 && whole()?.pop() >= Some(newest.clone())).then_some(()))
     })
     .await?;
@@ -302,7 +304,7 @@ async fn flipped_bit_in_a_node_id_file_is_reported_with_the_file_name() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_clusters_folder_and_a_second_process_are_rejected() -> Result<()> {
+async fn node_rejects_a_folder_that_is_in_use_or_belongs_to_another_cluster() -> Result<()> {
     let fleet = registry().nodes(1).start().await?;
     let second = run(&fleet, 1, &["run"]).await?;
     let why = output_text(&second);
@@ -316,7 +318,7 @@ async fn another_clusters_folder_and_a_second_process_are_rejected() -> Result<(
     let folder = stranger.data_dir().display().to_string();
     let taken = run(&fleet, 1, &["--set", &format!("data_dir={folder}"), "run"]).await?;
     let why = output_text(&taken);
-    ensure!(!taken.status.success(), "it ran on another cluster's folder");
+    ensure!(!taken.status.success(), "the node ran on another cluster's folder");
     ensure!(why.contains("belongs to node 1 of cluster clinic") && why.contains("owner.json"), "{why}");
     stranger.start()?;
     other.wait_whole().await?;

@@ -11,9 +11,10 @@ use reeve_local::{Builder, Fleet, Node, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WRITES: usize = 40;
-/// The flush delay. A response that does not wait for the flush arrives much earlier.
+/// The delay injected into each flush. If a node responded without waiting for the flush, the response would arrive
+/// well before the flush ends.
 const SLOW: Duration = Duration::from_millis(20);
-/// A flush delay so long that a response that does not wait for it arrives first on any machine.
+/// A much longer flush delay. Even on a slow machine, a premature response arrives before such a flush ends.
 const STANDSTILL: Duration = Duration::from_secs(2);
 /// The exit code of a fatal error.
 const FATAL: i32 = 70;
@@ -33,7 +34,7 @@ fn snapshotting() -> Builder {
     })
 }
 
-/// One audited command.
+/// Runs one command that also writes an audit record.
 async fn write(fleet: &Fleet, name: &str) -> Result<()> {
     fleet.token(Role::Service, name, "", &[]).await.map(drop)
 }
@@ -53,7 +54,8 @@ async fn check_catches_injected_bug_that_answers_before_the_flush() -> Result<()
     fleet.shutdown().await
 }
 
-/// Makes sequential writes, and counts those acknowledged before two nodes had written and flushed their logs.
+/// Makes writes one after another. Counts the writes that were acknowledged before two nodes had written and flushed
+/// their logs.
 async fn early_answers(fleet: &Fleet, writes: usize, flush: Duration) -> Result<usize> {
     let fault = format!("inject=fdatasync:delay_enter={}", flush.as_micros());
     let slow = ["-e", fault.as_str()];
@@ -92,13 +94,16 @@ async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
     let victim = fleet.leader().await?;
     let fault = ["-e", "inject=fdatasync:error=EIO"];
     let trace = Trace::attach(victim.pid().unwrap_or_default(), "fdatasync", &fault)?;
-    // The others take over, and no acknowledged write is lost.
+    // The other nodes take over, and no acknowledged write is lost.
     for n in 0..5 {
         write(&fleet, &format!("while-{n}")).await?;
     }
     ended(victim).await?;
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(log.contains("flush") && log.contains("Input/output error"), "its log does not give the reason");
+    ensure!(
+        log.contains("flush") && log.contains("Input/output error"),
+        "the node's log does not give the reason"
+    );
     let calls = trace.end()?;
     let flushes: Vec<_> = calls.iter().filter(|call| call.path.ends_with(".wal")).collect();
     ensure!(flushes.len() == 1 && !flushes[0].is_ok, "the flush was retried: {flushes:?}");
@@ -117,9 +122,10 @@ async fn failed_archive_block_flush_is_not_retried_and_loses_no_record() -> Resu
     Ok(())
 }
 
-/// A thin-provisioned volume reports ENOSPC at flush time. As after an I/O error, the kernel drops the pending writes.
+/// A thin-provisioned volume reports ENOSPC at flush time. The kernel then drops the pending writes, as it does after
+/// an I/O error. The node must therefore not retry the flush, and must evict the file from the page cache.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn archive_index_flush_without_space_is_not_retried_and_drops_the_page_cache() -> Result<()> {
+async fn enospc_on_archive_index_flush_is_not_retried_and_evicts_the_cached_pages() -> Result<()> {
     // sled flushes with `sync_file_range`, and the registry then calls `fdatasync`. Fail each in turn.
     for call in ["sync_file_range", "fdatasync"] {
         let failed = fail_archive(snapshotting(), "sled/db", &format!("{call}:error=ENOSPC")).await?;
@@ -199,7 +205,7 @@ async fn node_with_a_lost_or_rolled_back_folder_refuses_to_start() -> Result<()>
     let victim = fleet.node(if leader == 3 { 2 } else { 3 })?;
     let data = victim.data_dir();
 
-    // Roll its log back by a few writes, which it has already acknowledged.
+    // Roll the node's Raft log back, so that it lacks a few writes that the node has already acknowledged.
     victim.stop().await?;
     let older = tempfile::tempdir()?;
     copy(&data.join("wal"), &older.path().join("wal"))?;
@@ -215,12 +221,12 @@ async fn node_with_a_lost_or_rolled_back_folder_refuses_to_start() -> Result<()>
     put_back(&older.path().join("wal"), &data.join("wal"))?;
     refuses(victim, "rolled back").await?;
 
-    // With its current log, it starts again.
+    // Once its current log is put back, the node starts again.
     put_back(&newer.path().join("wal"), &data.join("wal"))?;
     victim.start()?;
     fleet.wait_whole().await?;
 
-    // Delete everything except its node id.
+    // Delete everything in the data folder except the node id.
     victim.kill9()?;
     for entry in std::fs::read_dir(data)? {
         let path = entry?.path();
@@ -250,8 +256,10 @@ async fn check_catches_injected_bug_that_trusts_a_restored_folder() -> Result<()
 }
 
 /// Restores an old copy of a node's entire folder. The copy includes the file that records how far the log was flushed,
-/// so the node cannot detect the rollback by itself. The writes acknowledged since the copy exist only on the old
-/// leader, which is down. The third node missed those writes, but remembers how long the other nodes' logs were.
+/// so the node cannot detect the rollback by itself.
+///
+/// The latest acknowledged writes then exist only on the old leader, which is down. The third node missed those
+/// writes, but it recorded how far the restored node's log once reached. That record reveals the rollback.
 async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     let fleet = registry.start().await?;
     let up = fleet.leader().await?;
@@ -294,9 +302,12 @@ async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
         Ok((!victim.is_running()).then_some(()))
     })
     .await?;
-    ensure!(victim.exit_code() == Some(FATAL), "it ended with {:?}", victim.exit_code());
+    ensure!(victim.exit_code() == Some(FATAL), "the node exited with {:?}", victim.exit_code());
     let log = std::fs::read_to_string(victim.log())?;
-    ensure!(log.contains("was rolled back") && log.contains("rejoin"), "its log does not give the reason");
+    ensure!(
+        log.contains("was rolled back") && log.contains("rejoin"),
+        "the node's log does not give the reason"
+    );
     refuses(victim, "was rolled back").await?;
 
     up.start()?;
@@ -337,14 +348,14 @@ async fn refuses(node: &Node, why: &str) -> Result<()> {
     node.start()?;
     ended(node).await?;
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(log.contains(why), "{why:?} is missing in its log");
+    ensure!(log.contains(why), "{why:?} is missing from the node's log");
     Ok(())
 }
 
 /// Waits until a node exits with a fatal error.
 async fn ended(node: &Node) -> Result<()> {
     until("the node to exit", TIMEOUT, async || Ok((!node.is_running()).then_some(()))).await?;
-    ensure!(node.exit_code() == Some(FATAL), "it ended with {:?}", node.exit_code());
+    ensure!(node.exit_code() == Some(FATAL), "the node exited with {:?}", node.exit_code());
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-//! On full and slow disks reads continue, writes continue while a majority has space, and nodes recover.
+//! Tests with full and slow disks. Reads always continue, and writes continue as long as a majority of the nodes has
+//! free space. The nodes recover afterwards.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ fn registry() -> Builder {
     with_snapshots_every(20_000)
 }
 
-/// Uses the WAN profile, so that only the disk causes a leader change, and not a briefly slow machine.
+/// Uses the WAN profile's longer timeouts, so that a briefly slow machine does not trigger an election. Only the disk
+/// should cause a leader change.
 fn with_snapshots_every(entries: i64) -> Builder {
     let no_regions: [&str; 0] = [];
     let mut settings = toml::toml! {
@@ -55,7 +57,7 @@ async fn write_until_another_leads(fleet: &Fleet, than: &Node) -> Result<()> {
     tokio::time::timeout(TIMEOUT, writing).await.context("no other node became the leader")?
 }
 
-/// A fleet whose nodes have a small disk each, in the order of the nodes.
+/// Starts a fleet in which each node has its own small disk. The disks are returned in the order of the nodes.
 async fn on_small_disks(registry: Builder) -> Result<(Fleet, Vec<SmallDisk>)> {
     let fleet = registry.start().await?;
     let disks = small_disks(&fleet).await?;
@@ -231,7 +233,8 @@ async fn check_catches_injected_bug_that_refuses_a_write_already_in_the_log() ->
     Ok(())
 }
 
-/// Fills all disks but the leader's. A write may then be only in the leader's log, and must not be reported as refused.
+/// Fills all disks except the leader's. A write may then reach only the leader's log. Such a write can still be
+/// committed later, so the leader must not report it as refused.
 async fn refused_writes_are_not_applied(registry: Builder) -> Result<()> {
     let (fleet, disks) = on_small_disks(registry).await?;
     let known = region("known");
@@ -307,7 +310,7 @@ async fn regions(fleet: &Fleet) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_step_finished_while_disks_are_full_is_neither_lost_nor_repeated() -> Result<()> {
+async fn step_that_an_agent_finishes_while_disks_are_full_is_neither_lost_nor_repeated() -> Result<()> {
     let held = PausableFleet::in_fleet(registry()).await?;
     let fleet = &held.fleet;
     let disks = small_disks(fleet).await?;
@@ -349,7 +352,7 @@ async fn agent_step_finished_while_disks_are_full_is_neither_lost_nor_repeated()
     agent.start()?;
     let ended = held.ended(&begun.id).await?;
     ensure!(ended.state() == v1::operation::State::Done, "{ended:?}");
-    ensure!(held.ask("postgres", &databases).await? == "1", "its database is gone");
+    ensure!(held.ask("postgres", &databases).await? == "1", "the tenant's database is gone");
     nodes_agree::hold(fleet).await?;
     held.fleet.shutdown().await
 }

@@ -1,4 +1,4 @@
-//! Fences, suspensions, passwords and settings reach the PostgreSQL of every member.
+//! Fences, suspensions, passwords and settings take effect in PostgreSQL on every member of a group.
 
 use anyhow::{Result, ensure};
 use reeve_chaos::workloads::write_sampler::login;
@@ -58,7 +58,7 @@ async fn a_suspension_and_a_fence_refuse_a_client_that_kept_its_password() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -> Result<()> {
+async fn a_standby_applies_changes_to_tenants_and_has_no_findings_once_promoted() -> Result<()> {
     let fleet = builder().members(2).start().await?;
     let mut logins = Vec::new();
     for slug in ["rotated", "suspended", "deleted"] {
@@ -144,7 +144,7 @@ async fn a_standby_follows_tenants_changes_and_has_no_findings_once_promoted() -
     fleet.shutdown().await
 }
 
-/// Returns once this member is the primary and the others follow it.
+/// Requests a switchover to `to`. Returns once `to` is the primary and the other members replicate from it.
 pub async fn switch_over(fleet: &Fleet, to: &Agent) -> Result<()> {
     fleet.wait_replicated(GROUP).await?;
     let request = ManageReplicationRequest {
@@ -191,7 +191,7 @@ pub async fn connect(member: &Agent, login: &PgConnectOptions) -> sqlx::Result<P
     PgConnection::connect_with(&login.clone().port(member.postgres().port())).await
 }
 
-/// Connects as soon as the registry names the server. The first login must succeed.
+/// Waits until the registry resolves the tenant, and then connects. The very first login attempt must succeed.
 async fn connect_once_named(
     fleet: &Fleet,
     member: &Agent,

@@ -47,7 +47,7 @@ async fn a_candidate_that_dies_after_its_promotion_is_superseded_and_rejoins() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn losing_primary_and_a_standby_blocks_until_the_standby_returns_or_an_operator_acts() -> Result<()> {
+async fn after_losing_primary_and_a_standby_failover_waits_for_that_standby_or_an_operator() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
     lose_two(&group, &primary).await?;
@@ -64,7 +64,7 @@ async fn losing_primary_and_a_standby_blocks_until_the_standby_returns_or_an_ope
     group.shutdown().await
 }
 
-/// Loses the primary and its first standby, and checks that the other is not promoted.
+/// Simulates the loss of the primary and its first standby, and checks that the second standby is not promoted.
 async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     let standby = primary.standbys[0].name();
     // Cut the primary off first. Otherwise the lost standby might be removed from the quorum before the primary is
@@ -78,7 +78,7 @@ async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_in_another_region_is_promoted_only_by_a_person() -> Result<()> {
+async fn a_member_in_another_region_is_promoted_only_by_an_operator() -> Result<()> {
     let fleet = builder().members(2).start().await?;
     let region = CreateRegionRequest {
         request_id: reeve_client::request_id(),

@@ -1,4 +1,5 @@
-//! A primary whose agent is dead, or whose processes are frozen, is stopped before another one writes.
+//! If a primary's agent is dead or its processes are frozen, that primary is stopped before a new primary accepts
+//! writes.
 
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ async fn a_frozen_primary_is_replaced_and_acknowledges_nothing_when_it_thaws() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Result<()> {
-    /// The delay in each direction. A round trip then outlasts the renewal interval, so a renewal is always in flight.
+    /// The delay in each direction. A round trip then takes longer than the interval between lease renewals, so a
+    /// renewal is always in flight.
     const DELAY: Duration = Duration::from_millis(300);
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
@@ -53,7 +55,7 @@ async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Res
     primary.agent.pause();
     group.wait_failover(&primary).await?;
 
-    // A late report is answered with the new epoch, and renews no lease.
+    // The registry answers a late report from the old epoch with the new epoch, and does not renew the lease.
     let late = SyncReplicationRequest {
         report: Some(ReplicationReport {
             epoch: old_epoch,
@@ -67,7 +69,8 @@ async fn messages_of_an_earlier_epoch_do_not_bring_the_old_primary_back() -> Res
     ensure!(!response.lease_granted, "{topology:?}");
     ensure!(topology.epoch > old_epoch && topology.leader != primary.name(), "{topology:?}");
 
-    // Once resumed, the agent reads a delayed lease from its socket. Cut it off, so that it receives nothing newer.
+    // Once resumed, the agent reads a delayed lease renewal from its socket. Cut the agent off from the registry, so
+    // that it receives no newer message.
     group.fleet.cut_from_registry(primary.name());
     primary.agent.resume();
     tokio::time::sleep(BEYOND_LEASE).await;

@@ -1,17 +1,17 @@
-//! Compares a response with the parts that an expectation specifies.
+//! Compares a JSON response with an expected value, which may contain these patterns:
 //!
 //! ```text
 //! null            absent, or null
 //! {"$any": true}  present, with any value
-//! {"$has": text}  a string that contains it, or a list with such a string
+//! {"$has": text}  a string that contains the text, or a list with such a string
 //! {"$least": n}   a number or a numeric string that is at least n
-//! {"$holds": []}  a list with all of these, in any order
+//! {"$holds": []}  a list that contains all of the given items, in any order
 //! ```
 //! An object must have the expected keys and may have more. A list must have the expected length.
 
 use serde_json::Value;
 
-/// The path of every part that differs from the expectation.
+/// Returns one message for each part of `seen` that differs from `expected`. Each message starts with the part's path.
 pub(crate) fn differences(expected: &Value, seen: Option<&Value>) -> Vec<String> {
     let mut found = Vec::new();
     compare("", expected, seen.filter(|seen| !seen.is_null()), &mut found);
@@ -59,7 +59,7 @@ fn keeps(rule: &str, wanted: &Value, seen: &Value) -> bool {
     }
 }
 
-/// Reads a number. proto3's JSON writes 64-bit numbers as strings.
+/// Reads a number or a numeric string. The JSON form of proto3 encodes 64-bit numbers as strings.
 fn number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_match_run_time_values() {
+    fn each_pattern_accepts_and_rejects_the_right_values() {
         for (expected, good, bad) in [
             (json!({"$any": true}), json!(""), json!(null)),
             (json!({"$has": "ver"}), json!("verify"), json!("full")),

@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// Far longer than any wait needs. If the program exits, the wait fails at once.
+/// The time limit of each wait for the program. It is generous, but a wait fails at once if the program exits early.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How many of the last output lines an error message shows.
+/// An error message shows this many lines from the end of the program's output.
 const LINES_SHOWN: usize = 12;
 
 /// A child process, which is killed when this value is dropped.
@@ -32,7 +32,8 @@ impl Program {
         tokio::spawn(async move {
             let mut output = BufReader::new(output).lines();
             while let Ok(Some(line)) = output.next_line().await {
-                let read = serde_json::from_str(&line).with_context(|| format!("it printed {line:?}"));
+                let read =
+                    serde_json::from_str(&line).with_context(|| format!("the program printed {line:?}"));
                 if send.send(read).is_err() {
                     return;
                 }
@@ -41,7 +42,7 @@ impl Program {
         Ok(Program { input: child.stdin.take(), child, lines, output: Vec::new() })
     }
 
-    /// All of its output so far.
+    /// The lines that the program has printed so far.
     pub fn output(&mut self) -> Result<&[Value]> {
         while let Ok(line) = self.lines.try_recv() {
             self.output.push(line?);
@@ -49,7 +50,7 @@ impl Program {
         Ok(&self.output)
     }
 
-    /// Waits until `answer` finds a value in its output.
+    /// Waits until `answer` finds a value in the program's output.
     pub async fn until<T>(&mut self, what: &str, answer: impl Fn(&[Value]) -> Option<T>) -> Result<T> {
         let end = Instant::now() + TIMEOUT;
         loop {
@@ -59,14 +60,17 @@ impl Program {
             match tokio::time::timeout_at(end.into(), self.lines.recv()).await {
                 Ok(Some(line)) => self.output.push(line?),
                 Ok(None) => {
-                    bail!("it exited while the test waited for {what}; output:{}", self.output_tail())
+                    bail!(
+                        "the program exited while the test waited for {what}; output:{}",
+                        self.output_tail()
+                    )
                 }
-                Err(_) => bail!("waited {TIMEOUT:?} for {what}; its last output:{}", self.output_tail()),
+                Err(_) => bail!("waited {TIMEOUT:?} for {what}; last output:{}", self.output_tail()),
             }
         }
     }
 
-    /// Closes its input, waits for a successful exit, and returns all of its output.
+    /// Closes the program's stdin, waits for a successful exit, and returns all of the output.
     pub async fn leave(mut self) -> Result<Vec<Value>> {
         drop(self.input.take());
         let reading = async {
@@ -77,7 +81,7 @@ impl Program {
         };
         let ended = tokio::time::timeout(TIMEOUT, reading).await;
         let status = ended.with_context(|| format!("the program did not exit in {TIMEOUT:?}"))??;
-        ensure!(status.success(), "it ended with {status}:{}", self.output_tail());
+        ensure!(status.success(), "the program ended with {status}:{}", self.output_tail());
         Ok(self.output)
     }
 

@@ -1,6 +1,6 @@
-//! Runs a case in Rust and reports it in the same JSON as the other languages.
+//! Runs a contract case with the Rust client, and reports the result in the same JSON as the other languages.
 //!
-//! Every case runs through the raw calls, and also through `Fleet::resolve` where that can express it.
+//! Every case runs as a raw gRPC call. A case that needs only a claim and a network also runs through `Fleet::resolve`.
 
 use anyhow::{Context, Result, bail};
 use prost::Message;
@@ -21,14 +21,14 @@ const UNREPORTED: [&str; 5] = [
     "/metadata",
 ];
 
-/// A claim and a network, which is all that `Fleet::resolve` can express.
+/// A request with only a claim and a network. `Fleet::resolve` supports no other options.
 pub struct ResolveQuery {
     selector: String,
     pub network: String,
 }
 
 impl ResolveQuery {
-    /// `None` if the case needs any other call or option.
+    /// Converts a case to a query. Returns `None` if the case is not a `Resolve` call, or needs another option.
     pub fn of(case: &Case) -> Option<ResolveQuery> {
         let request = case.request.as_object().filter(|_| case.call == "Resolve")?;
         let is_plain = request.keys().all(|key| key == "claim" || key == "network");
@@ -148,7 +148,7 @@ fn refused(status: &Status) -> Value {
     })
 }
 
-/// `InvalidArgument` as gRPC writes it: `INVALID_ARGUMENT`.
+/// Converts a status code to gRPC's spelling, for example `InvalidArgument` to `INVALID_ARGUMENT`.
 fn code_name(code: Code) -> String {
     let mut name = String::new();
     for letter in format!("{code:?}").chars() {

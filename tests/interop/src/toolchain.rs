@@ -12,7 +12,7 @@ pub enum Language {
     Node,
 }
 
-/// The locked libraries, and stubs that are regenerated for each run.
+/// The installed libraries at their pinned versions, and the gRPC stubs, which are regenerated for each run.
 pub struct Toolchain {
     kept: PathBuf,
     stubs: tempfile::TempDir,
@@ -33,7 +33,7 @@ impl Toolchain {
         Ok(tools)
     }
 
-    /// A command that runs a program in the language's folder.
+    /// Builds the command that runs a test program from the `python` or `node` folder.
     pub fn command(&self, language: Language, program: &str) -> tokio::process::Command {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = match language {

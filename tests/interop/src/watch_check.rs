@@ -1,10 +1,10 @@
-//! Checks that a program's successive watch streams lost no change.
+//! Checks that a program missed no change while its watch stream broke and was reopened.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-/// Checks a program's watch events against the revisions that it must have received. It must list once, resume each
-/// stream after its last revision, and receive nothing twice.
+/// Checks the watch events that a program printed. The program must receive the initial listing once, and then each
+/// later revision in `changes` once. Each new stream must resume after the last revision that the program received.
 pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut stands_at = 0;
     let mut listed = None;
@@ -12,7 +12,7 @@ pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     for line in output.iter().filter(|line| line["event"] == "watch") {
         let revision = || line["revision"].as_u64().with_context(|| format!("no revision: {line}"));
         match line["kind"].as_str().unwrap_or_default() {
-            "opened" => ensure!(revision()? == stands_at, "it must resume after {stands_at}: {line}"),
+            "opened" => ensure!(revision()? == stands_at, "the watch must resume after {stands_at}: {line}"),
             "initial_done" => {
                 ensure!(listed.is_none(), "the program listed twice: {line}");
                 stands_at = revision()?;
@@ -83,11 +83,11 @@ mod tests {
             (3, ("delta", 10)),        // a listed revision is repeated
             (4, ("bookmark", 9)),      // the revision decreases
             (4, ("lagged", 11)),       // the watcher fell behind
-            (4, ("compacted", 11)),    // its history is gone
-            (6, ("opened", 0)),        // it restarts from zero
-            (6, ("opened", 11)),       // it resumes too early
-            (7, ("initial_done", 13)), // it lists again
-            (7, ("delta", 12)),        // a change at a bookmarked revision
+            (4, ("compacted", 11)),    // the history was compacted
+            (6, ("opened", 0)),        // the watch restarts from zero
+            (6, ("opened", 11)),       // the watch resumes from an older revision
+            (7, ("initial_done", 13)), // the listing is repeated
+            (7, ("delta", 12)),        // a change is not newer than the last bookmark
         ] {
             let mut lines = GOOD;
             lines[at] = line;

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor, MethodDescriptor};
 
-/// The messages that count as one value. Their fields are not listed.
+/// The message types that are treated as a single value, so `paths` does not list their fields.
 const WHOLE: [&str; 3] = ["google.protobuf.Duration", "google.protobuf.Timestamp", "google.protobuf.Struct"];
 
 /// The descriptors of all proto files.
@@ -22,8 +22,8 @@ pub fn name(method: &MethodDescriptor) -> String {
     format!("{}/{}", method.parent_service().name(), method.name())
 }
 
-/// The paths of all fields. `claims` is a list, `claims[]` is one item, `claims[].key` is a field of that item, and
-/// `labels{}` is a map.
+/// The paths of all fields of a message, including nested fields. For example, `claims` is a list, `claims[]` is one
+/// item, `claims[].key` is a field of that item, and `labels{}` is a map.
 pub fn paths(message: &MessageDescriptor) -> Vec<String> {
     let mut all = Vec::new();
     walk(message, "", &mut all);

@@ -1,10 +1,11 @@
-//! Detects changes to the registry by its revision, audit log heads and state hash.
+//! Detects changes to the registry by comparing its revision, its state hash and the head of each audit log shard.
 //!
-//! A command that the state machine refuses is still a log entry: it advances the State's clock, and its request id is
-//! remembered. The hash leaves out these two things, so a refused command does not count as a change.
+//! Even a command that the state machine refuses is a Raft log entry. It advances the state's clock, and the state
+//! stores its request id. The hash leaves out the clock and the request ids, so a refused command does not count as a
+//! change.
 //!
-//! The leader and the running agent may make changes of their own during a test. To tell those apart from changes that
-//! the test caused, each new revision must have an audit record, which names the actor.
+//! The leader and the running agent may make changes of their own during a test, and such changes are allowed. So the
+//! check requires an audit record for each new revision, and reads from that record which actor made the change.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub struct Fingerprint {
     heads: BTreeMap<String, u64>,
 }
 
-/// Takes a fingerprint. Starts again if the revision changes between its two calls.
+/// Takes a fingerprint. This needs two RPCs, and starts again if the revision changes between them.
 pub async fn capture(api: &Api) -> Result<Fingerprint> {
     let read = || Some(ReadLevel { level: Some(Level::Linearizable(Default::default())) });
     loop {

@@ -20,7 +20,8 @@ use crate::fields;
 use crate::table::{FleetValues, agents};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Raised limits: the tests make more join attempts and open more agent sessions than the defaults allow.
+/// Node settings that raise two limits. The tests make more join attempts and open more agent sessions than the
+/// defaults allow.
 const OFTEN: &str =
     "[limits]\nsessions_per_agent = 10000\nrates.join = { per_second = 10000, burst = 10000 }\n";
 pub const CLUSTER: &str = "hospital";
@@ -29,9 +30,9 @@ pub const CLUSTER: &str = "hospital";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     Admin,
-    /// A service that may see only cho-ray.
+    /// A service that may see only the tenant cho-ray.
     Service,
-    /// The agent vn-2, which has joined but has no process.
+    /// The agent vn-2. It has joined the fleet, but no agent process runs for it.
     Agent,
     /// The registry's first node.
     Node,
@@ -39,7 +40,8 @@ pub enum Caller {
     Nobody,
 }
 
-/// Three nodes, the region vn with a PostgreSQL server, the empty region eu, and these tenants.
+/// A fleet of three registry nodes. The region vn has a PostgreSQL server, and the region eu is empty. The fleet has
+/// these tenants:
 ///
 /// | Tenant | State |
 /// |---|---|
@@ -59,7 +61,8 @@ pub struct TestFleet {
     pub tenant: String,
     /// The id of the operation that created cho-ray.
     pub operation: String,
-    /// The node that gets the calls. It is a follower, so each write is also forwarded to the leader.
+    /// The address of the target node, to which the tests send their calls. That node is a follower, so each write
+    /// also tests forwarding to the leader.
     pub target_address: String,
     folders: tempfile::TempDir,
 }
@@ -151,7 +154,7 @@ impl TestFleet {
         self.folders.path()
     }
 
-    /// The path and text of each node's and agent's log.
+    /// The path and contents of the log file of every node and agent.
     pub fn logs(&self) -> Result<Vec<(PathBuf, String)>> {
         let nodes = self.fleet.nodes().iter().map(|node| node.log().to_owned());
         let agents = self.fleet.agents().iter().map(|agent| agent.log().to_owned());
@@ -189,7 +192,7 @@ async fn bring_in(fleet: &Fleet) -> Result<(String, String)> {
     Ok((first.tenant_id, first.id))
 }
 
-/// Joins the agent vn-2, which reports that its PostgreSQL is down.
+/// Adds the agent vn-2 to the fleet. The agent reports that its PostgreSQL server is down.
 async fn agent(fleet: &Fleet) -> Result<Credentials> {
     let token = fleet.token(Role::Agent, "vn-2", "vn", &[]).await?;
     let (own, postgres) = (KeyRequest::generate()?, KeyRequest::generate()?);
@@ -200,7 +203,7 @@ async fn agent(fleet: &Fleet) -> Result<Credentials> {
     Ok(credentials)
 }
 
-/// Reports the agent's facts, and waits until the registry has stored them.
+/// Sends a hello with the facts about the agent's server, and waits until the registry has stored them.
 async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let hello_json = serde_json::json!({"hello": {"facts": agents::known()}});
     let kind = fields::pool()?.get_message_by_name("reeve.v1.SessionRequest");
@@ -208,7 +211,7 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let hello: SessionRequest = hello.transcode_to()?;
     let own = Api::connect(&fleet.addresses(), credentials)?;
     let messages = tokio_stream::iter([hello]).chain(tokio_stream::pending());
-    // The registry records the facts in the background, and only while the session lasts.
+    // Keep the session open. The registry stores the facts in the background, and only while the session lasts.
     let _session = own.agents().session(messages).await?;
     until("the agent's facts", TIMEOUT, async || {
         let request = GetGroupRequest { group: "vn-2".to_owned(), read: None };
@@ -222,7 +225,7 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
 /// An edit of a schema's `versions.toml`.
 type SchemaMutation = fn(&str) -> String;
 
-/// The channels with an invalid schema folder, and the edit that makes each invalid.
+/// The channels with an invalid schema folder. Each comes with the edit that makes its folder invalid.
 pub fn spoilt() -> [(&'static str, SchemaMutation); 4] {
     [
         ("missing", |list| list.replace("number = 2\nname = \"places", "number = 7\nname = \"places")),

@@ -4,38 +4,40 @@ use anyhow::{Context, Result};
 use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey, ReflectMessage, Value};
 use reeve_proto::error::Reason;
 
-/// The kind of a field: which values are valid, and how the others are rejected.
+/// The kind of a field. It determines which values are valid, and which error an invalid value gets.
 #[derive(Clone)]
 pub enum FieldKind {
-    /// A text, with a function that returns whether it is valid. An invalid text gets `BAD_FIELD`.
+    /// A string. The function returns whether a value is valid. An invalid value gets `BAD_FIELD`.
     Text(fn(&str) -> bool),
-    /// Like the variant above, but an invalid value gets this reason.
+    /// Like `Text`, but an invalid value gets the given reason.
     Word(fn(&str) -> bool, Reason),
-    /// An integer, with a function that returns whether it is valid.
+    /// An integer. The function returns whether a value is valid. An invalid value gets `BAD_FIELD`.
     Number(fn(u64) -> bool),
-    /// Like the variant above, but an invalid value gets this reason.
+    /// Like `Number`, but an invalid value gets the given reason.
     Count(fn(u64) -> bool, Reason),
     /// A SHA-256 hash, or empty.
     Sha256,
     /// Every value is valid.
     Flag,
-    /// An enum, and whether its zero value is valid.
+    /// An enum. The flag is true if its zero value is valid.
     Enum(bool),
-    /// A duration or a timestamp, with a function that returns whether its seconds and nanoseconds are valid.
+    /// A duration or a timestamp. The function takes the seconds and nanoseconds, and returns whether they are valid.
     Length(fn(i64, i32) -> bool),
     /// A list, and its maximum length.
     Many(usize),
     Labels,
     Settings,
-    /// A message. If it is required, this holds the field that the error names when the message is missing.
+    /// A nested message. `None` means that it is optional. `Some` holds the field name that the error must report when
+    /// the message is missing.
     Part(Option<&'static str>),
     /// The registry ignores this field in the sample.
     Unread,
-    /// Only the invalid values of this kind are sent, because a valid one could change the fleet or the outcome.
+    /// Wraps another kind, and sends only that kind's invalid values. Use this where a valid value could change the
+    /// fleet, or give a different outcome than the sample request.
     OnlyBad(&'static FieldKind),
 }
 
-/// The expected result of a value.
+/// The expected result of sending a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expect {
     /// `BAD_FIELD`, naming this field.
@@ -43,16 +45,16 @@ pub enum Expect {
     /// `UNKNOWN_FIELD`, naming this field.
     Unknown(String),
     Reason(Reason),
-    /// The value is valid, so the call ends as the unchanged sample does.
+    /// The value is valid, so the call has the same outcome as the unchanged sample request.
     Legal,
 }
 
-/// One value in one field.
+/// One test case: the sample request with one field changed.
 pub struct FieldCase {
     pub name: String,
     pub message: DynamicMessage,
     pub expect: Expect,
-    /// The server responds only at the deadline, so the call gets a short one.
+    /// Whether the server waits until the call's deadline before it responds. Such a call gets a short deadline.
     pub is_slow: bool,
 }
 
@@ -114,7 +116,7 @@ pub fn rows(base: &DynamicMessage, path: &str, kind: &FieldKind) -> Result<Vec<F
                 _ => unreachable!("the outer arm matches only numbers"),
             };
             let is_small = matches!(leaf(base, path)?.kind(), prost_reflect::Kind::Uint32);
-            // For a revision that it has not reached, the server waits until the deadline, so these cases are slow.
+            // A request for a future revision is slow, because the server waits for that revision until the deadline.
             let is_slow = otherwise == Expect::Reason(Reason::NotCaughtUp);
             for number in [0, 1, u64::from(u32::MAX), u64::MAX] {
                 if (is_small && number == u64::MAX) || (is_slow && number == u64::from(u32::MAX)) {

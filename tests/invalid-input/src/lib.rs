@@ -4,7 +4,8 @@
 //! descriptors ─► field paths ─► table: each field's kind ─► invalid_values ─► a real node ─► rejection
 //!                   └ a field without a row fails                                            └ fingerprint: no change
 //! ```
-//! Each rejection must give a reason, the field and what would be valid, and must leave the fleet unchanged.
+//! Each rejection must give a reason, name the field, and explain which values are valid. A rejected request must
+//! leave the fleet unchanged.
 
 pub mod fields;
 pub mod fingerprint;

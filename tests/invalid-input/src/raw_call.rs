@@ -15,7 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-/// A call without a response after this time is stuck.
+/// A call that gets no response within this time counts as stuck.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The `grpc-timeout` of most calls.
 pub const DEADLINE: &str = "10S";
@@ -27,14 +27,15 @@ pub const DEADLINE_SHORT: &str = "300m";
 pub enum Outcome {
     Done,
     Refused(Status),
-    /// The registry rejected an agent's message in its acknowledgement, with this text.
+    /// The registry acknowledged an agent's message, but the acknowledgement contains this error text.
     TurnedAway(String),
 }
 
 /// Makes a call, and waits for its first response.
 ///
-/// `is_bad` means that a rejection is expected. An agent's session then skips successful acknowledgements and waits
-/// for the rejection, because the registry acknowledges a heartbeat before it validates it.
+/// `is_bad` means that a rejection is expected. In an agent's session, this function then skips successful
+/// acknowledgements and waits for the rejection. That is needed because the registry acknowledges a heartbeat first
+/// and validates it afterwards.
 pub async fn ask(
     channel: &Channel,
     method: &MethodDescriptor,
@@ -78,7 +79,8 @@ async fn call(
     Ok(Outcome::Done)
 }
 
-/// Reads an agent's session until a message is rejected or, without `is_bad`, acknowledged.
+/// Reads the responses in an agent's session until the registry rejects a message. If `is_bad` is false, this also
+/// stops at the first successful acknowledgement.
 async fn session(mut answers: Streaming<Vec<u8>>, is_bad: bool) -> Result<Outcome, Status> {
     while let Some(bytes) = answers.message().await? {
         let answer: SessionResponse = prost::Message::decode(bytes.as_slice())

@@ -1,4 +1,4 @@
-//! Checks that a rejection has a reason, the matching status code, the field and a helpful message.
+//! Checks that a rejection has a reason and the matching status code, names the field, and has a helpful message.
 
 use reeve_proto::error::{self, Reason};
 use tonic::{Code, Status};
@@ -10,7 +10,7 @@ use crate::raw_call::Outcome;
 /// An error message must fit on a screen.
 const MESSAGE_BYTES_MAX: usize = 600;
 
-/// The reasons, other than a malformed field, for which an error must name a field.
+/// An error with one of these reasons must name a field. `BAD_FIELD` and `UNKNOWN_FIELD` are checked separately.
 const OF_A_FIELD: [Reason; 9] = [
     Reason::ClaimTaken,
     Reason::RegionUnknown,
@@ -23,14 +23,14 @@ const OF_A_FIELD: [Reason; 9] = [
     Reason::TokenUsed,
 ];
 
-/// The outcome of the unchanged sample.
+/// The outcome of an RPC's sample request when no field is changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BaselineOutcome {
     Done,
     Refused(Reason),
     /// `BAD_FIELD`, naming this field.
     Field(&'static str),
-    /// The registry rejects the agent's message in its acknowledgement.
+    /// The registry acknowledges the agent's message, but the acknowledgement contains an error.
     TurnedAway,
     /// The sample would change the fleet, so it is sent only with an invalid value in it.
     Changes,
@@ -68,7 +68,8 @@ pub fn faults(expect: &Expect, ends: &BaselineOutcome, outcome: &Outcome) -> Vec
     faults
 }
 
-/// Whether the client's own timeout fired. It can do so before the server reports that it has not caught up.
+/// Whether the client's own timeout fired. When the server waits for a future revision, this timeout can fire before
+/// the server's `NOT_CAUGHT_UP` error arrives.
 fn is_own_clock(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Refused(status) if status.code() == Code::Cancelled)
 }
@@ -123,7 +124,8 @@ fn violations(status: &Status) -> Vec<String> {
     }
 }
 
-/// Checks that a message is one short line. It must have no control characters, even if it quotes the request.
+/// Checks that an error message is one short line. The message must have no control characters, even if it quotes the
+/// request.
 fn plain(text: &str) -> Vec<String> {
     let mut faults = Vec::new();
     if text.trim().is_empty() {
@@ -151,7 +153,7 @@ fn is(outcome: &Outcome, reason: Reason) -> bool {
     matches!(outcome, Outcome::Refused(status) if error::info(status).reason == reason)
 }
 
-/// Whether the rejection names this field. In an agent's session, the name lacks a prefix such as `beat.`.
+/// Whether the rejection names this field. An error in an agent's session may omit the path's prefix, such as `beat.`.
 fn names(outcome: &Outcome, field: &str) -> bool {
     match outcome {
         Outcome::Refused(status) => is(outcome, Reason::BadField) && is_end(field, &named(status)),
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_value_must_end_as_the_sample_does() {
+    fn a_valid_value_must_have_the_same_outcome_as_the_sample() {
         let ends = BaselineOutcome::Refused(Reason::EtagMismatch);
         let status = error::status(Reason::EtagMismatch, "it changed meanwhile; read it again", &[]);
         assert_eq!(manners(&status), ["it names no field"]);

@@ -1,4 +1,4 @@
-//! A private CA, and an HTTPS server that demands a client certificate from it.
+//! A private CA, and an HTTPS server that requires a client certificate issued by that CA.
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ impl Ca {
         Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
     }
 
-    /// Serves `app` on a free port of 127.0.0.1 to the clients of this CA, and returns the URL.
+    /// Serves `app` on a free port of 127.0.0.1, and returns the URL. Clients must present a certificate from this CA.
     pub async fn serve(&self, app: axum::Router) -> Result<String> {
         let (provider, own) = (Arc::new(default_provider()), self.issue("127.0.0.1")?);
         let mut roots = RootCertStore::empty();

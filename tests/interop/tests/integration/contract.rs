@@ -66,8 +66,9 @@ async fn run_with(
     Program::start(command)?.leave().await
 }
 
-/// The shipped service config enables gRPC health checks for a named service. Python's gRPC library makes these checks,
-/// and does not call a registry node that does not know that service. The Node.js library makes none.
+/// The shipped service config enables gRPC health checks. This test points them at an unknown service, so they fail.
+/// Python's gRPC library then treats every registry node as unhealthy, and the call times out. The Node.js library
+/// makes no health checks, so its call succeeds.
 pub(super) async fn only_python_asks_for_health(
     world: &TestFleet,
     tools: &Toolchain,

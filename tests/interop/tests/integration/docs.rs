@@ -1,4 +1,4 @@
-//! The client pages show the tested code, and the shipped gRPC config retries only idempotent calls.
+//! Checks that the client docs show only tested code, and that the shipped gRPC config retries only idempotent calls.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ const SHOWN: [(&str, &[&str]); 2] = [
     ),
 ];
 
-/// The longest sample that the page may show.
+/// The maximum number of lines in a program that a page shows.
 const LINES_MAX: usize = 30;
 
 fn read(path: impl AsRef<Path>) -> String {
@@ -45,7 +45,7 @@ fn code(page: &str) -> Vec<String> {
     blocks
 }
 
-/// Removes comments and one-line docstrings, which the page may word differently.
+/// Removes comments and one-line docstrings, because these may differ between a page and the tested program.
 fn without_comments(program: &str) -> Vec<&str> {
     let is_comment = |line: &str| {
         let starts = ["# ", "//", "/**", "\"\"\""];
@@ -59,7 +59,7 @@ fn without_comments(program: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_page_shows_the_programs_that_run_and_no_others() {
+fn each_page_shows_exactly_its_tested_programs() {
     assert_eq!(code("a\n```sh\nb\n\nc\n```\nd"), ["b\n\nc\n"]);
     assert_eq!(without_comments("# a\nb  # c\n  // d\ne(\"f://g\"); // h"), ["b", "e(\"f://g\");"]);
 
@@ -85,7 +85,7 @@ fn check_page(page: &str, files: &[&str]) {
     assert!(strange.is_empty(), "{page} shows code that no test runs: {strange:#?}");
 }
 
-/// Lists the methods that a config retries, and fails if one is not safe to retry.
+/// Lists the methods that have a retry policy in a service config. Fails if any of them is not safe to retry.
 fn repeated(config: &Value) -> Result<Vec<String>> {
     let pool = DescriptorPool::decode(reeve_proto::DESCRIPTORS)?;
     let mut methods = Vec::new();

@@ -5,7 +5,7 @@ use reeve_interop::{TestFleet, example};
 
 use super::DOMAIN;
 
-/// Runs the Rust example, whose client follows changes by itself.
+/// Runs the Rust example against the test fleet.
 pub(super) async fn rust(world: &TestFleet) -> Result<()> {
     let fleet = example::fleet(world.fleet.addresses(), &world.identity("ehr"))?;
     ensure!(example::warm_up(&fleet, &[DOMAIN, "nobody.example"]).await? == 1);

@@ -1,7 +1,8 @@
 //! Rust, Python and Node clients get the same responses and tolerate the same failures.
 //!
-//! While the leader is killed or a node hangs, a Python or Node service resolves without errors, loses no watch event
-//! and follows its tenant's credential.
+//! The test kills the registry's leader, rotates a tenant's credential, and freezes a registry node. Throughout, a
+//! Python or Node service must resolve without errors and miss no watch event. It must also switch to the new
+//! credential.
 
 mod contract;
 mod docs;
@@ -38,7 +39,8 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     for language in LANGUAGES {
         node_failures::lives(&world, &tools, language).await.with_context(|| format!("{language:?}"))?;
     }
-    // Run these last. Their services exit without releasing their credentials, which would block a later rotation.
+    // Run these cases last. Their services exit without releasing their credentials, and a later rotation would wait
+    // for that release.
     for language in LANGUAGES {
         node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
             .await
@@ -52,7 +54,8 @@ fn service_config() -> PathBuf {
     root().join("deploy/clients/service-config.json")
 }
 
-/// The first arguments of every program. Node.js verifies the registry by cluster name, and Python by host name.
+/// The first arguments of every test program. Only Node.js gets the cluster name, which it uses to verify the
+/// registry's certificate. Python verifies the host name instead.
 fn connection_args(world: &TestFleet, language: Language, identity: &Path, config: &Path) -> Vec<OsString> {
     let mut all = vec![world.nodes().into(), identity.into()];
     if language == Language::Node {

@@ -13,11 +13,12 @@ use serde_json::Value;
 use super::{DOMAIN, connection_args, service_config};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than any wait here, so a rotation can end only when the client acknowledges it.
+/// The grace period of a rotation. It is longer than the test waits, so the rotation finishes in time only if the
+/// client acknowledges the new credential.
 const GRACE: Duration = Duration::from_secs(600);
 const TENANT: &str = "cho-ray";
 
-/// Runs a service through a killed leader, a credential rotation and a frozen node.
+/// Checks that a service keeps working while the test kills the leader, rotates the credential and freezes a node.
 pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<()> {
     let mut service = start(world, tools, language)?;
     let version = service.until("a connection", |output| connected(output).last().copied()).await?;
@@ -52,7 +53,8 @@ pub(super) async fn lives(world: &TestFleet, tools: &Toolchain, language: Langua
     Ok(())
 }
 
-/// A node without a quorum keeps sending bookmarks with growing staleness. The watch must leave that node.
+/// A node that has lost its quorum keeps sending bookmarks, which report growing staleness. Checks that the service
+/// cancels its watch on such a node.
 pub(super) async fn leaves_a_node_that_is_alone(
     world: &TestFleet,
     tools: &Toolchain,
@@ -81,7 +83,9 @@ fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Pro
     Program::start(command)
 }
 
-/// Kills the leader, which serves the watch. Returns its id, and the revisions acknowledged before and after.
+/// Makes the node that serves the watch the leader, and kills it. The test changes the tenant before and after the
+/// kill.
+/// Returns the node's id and the revisions of those changes.
 async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u64, Vec<u64>)> {
     let victim = lead_from_the_watched_node(world, service).await?;
     let mut changes = Vec::new();
@@ -95,7 +99,7 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
         changes.push(world.change(TENANT, &format!("after {nth}")).await?);
     }
     service
-        .until("its watch to break", |output| {
+        .until("the watch to break", |output| {
             let mut all = output[before..].iter();
             all.any(|line| line["kind"] == "broken").then_some(())
         })
@@ -106,13 +110,13 @@ async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u6
     Ok((victim, changes))
 }
 
-/// The credential versions with which it has connected over TLS.
+/// The credential versions with which the service has connected over TLS.
 fn connected(output: &[Value]) -> Vec<u64> {
     let all = output.iter().filter(|line| line["event"] == "connected" && line["encrypted"] == true);
     all.filter_map(|line| line["version"].as_u64()).collect()
 }
 
-/// The node that serves its watch, according to the last watch event.
+/// The node that serves the service's watch, according to the last watch event.
 fn watched_node(output: &[Value]) -> Option<u64> {
     let last = output.iter().rfind(|line| line["event"] == "watch")?;
     last["node"].as_u64()
@@ -132,7 +136,8 @@ fn names(line: &Value, node: u64) -> bool {
     line["nodes"].as_array().is_some_and(|nodes| nodes.contains(&node.into()))
 }
 
-/// Waits until every node has served a linearizable resolve, so that another node may fail.
+/// Waits until every node has answered a linearizable `Resolve` call. All nodes are then healthy, so the test can
+/// inject the next failure.
 async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     let from = service.output()?.len();
     for node in world.fleet.nodes() {
@@ -146,7 +151,7 @@ async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     Ok(())
 }
 
-/// Freezes the node that serves the watch, until the service watches and resolves through the others.
+/// Freezes the node that serves the watch. Resumes that node once the service watches and resolves through other nodes.
 async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<()> {
     let frozen = service.until("a watch", watched_node).await?;
     let node = world.fleet.node(frozen)?;
@@ -162,7 +167,8 @@ async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Re
     gone_on
 }
 
-/// Waits for a bounded and a linearizable response from other nodes, after output line `from`.
+/// Waits until nodes other than `node` have answered both bounded and linearizable reads. Only the output from line
+/// `from` onward counts.
 async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> Result<()> {
     for level in ["bounded", "linearizable"] {
         let description = format!("{level} responses from the other nodes only");
@@ -174,7 +180,7 @@ async fn answers_come_without(service: &mut Program, from: usize, node: u64) -> 
 /// Transfers leadership to the node that serves the watch, so that killing the leader also breaks the watch.
 async fn lead_from_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<u64> {
     until("the watched node to lead", TIMEOUT, async || {
-        let watched = watched_node(service.output()?).context("its watch has sent no event")?;
+        let watched = watched_node(service.output()?).context("the watch has sent no event")?;
         let leader = world.fleet.leader().await?;
         if leader.id() == watched {
             return Ok(Some(watched));

@@ -7,7 +7,7 @@ use reeve_interop::root;
 
 fn run(suite: &str) -> Result<()> {
     let programs = reeve_local::program("reeve")?.with_file_name("");
-    // `reeve dev` starts these, so they must be built too.
+    // `reeve dev` starts Reeve's other binaries, so they must be built too.
     reeve_local::Binaries::find()?;
     let status = Command::new(root().join("scripts/node.sh"))
         .args(["test", suite])
@@ -18,12 +18,12 @@ fn run(suite: &str) -> Result<()> {
 }
 
 #[test]
-fn its_unit_tests_pass() -> Result<()> {
+fn unit_tests_pass() -> Result<()> {
     run("unit")
 }
 
 #[test]
-fn it_serves_the_nestjs_example_from_a_development_fleet() -> Result<()> {
+fn the_nestjs_example_works_with_a_development_fleet() -> Result<()> {
     run("fleet")
 }
 

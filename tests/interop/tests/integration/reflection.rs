@@ -1,4 +1,5 @@
-//! Python's reflection client lists and describes every service, and checks health without any `.proto` file.
+//! A Python client uses gRPC reflection instead of `.proto` files to describe every service and to call the health
+//! check.
 
 use std::collections::BTreeSet;
 

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{DOMAIN, connection_args, service_config};
 
-/// Another loopback address, which no certificate names.
+/// A second loopback address, which is not in any certificate.
 const OTHER_HOST: &str = "127.0.0.2";
 
 /// Checks that a database gets no password if its certificate has the wrong host or an untrusted root.

@@ -44,7 +44,7 @@ fn facts(part: &str) -> Fields {
         (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
-        // No cases: this agent's group is not external, so the registry refuses any value here.
+        // These fields are not tested. This agent's group is not external, so the registry refuses every value here.
         (path("facts.external.*"), ANY),
     ]
 }
@@ -84,9 +84,9 @@ fn beat() -> RpcSpec {
                 ("beat.lag_bytes", ANY),
                 ("beat.connections", ANY),
                 ("beat.open_steps", ANY),
-                // An entry that names no attempt is skipped, and texts are shortened.
+                // The registry skips an entry without a valid step key, and truncates long texts.
                 ("beat.progress.*", ANY),
-                // The leader keeps this only in memory, and treats an invalid duration as unknown.
+                // The leader keeps this duration only in memory, and treats an invalid value as unknown.
                 ("beat.last_audit", ANY),
             ],
             facts("beat"),
@@ -111,7 +111,7 @@ fn report() -> RpcSpec {
             ("report.key.attempt", ANY),
             ("report.key.direction", FieldKind::Enum(false)),
             ("report.outcome", FieldKind::Enum(false)),
-            // Stored only if the operation exists, and shortened if too long.
+            // The registry stores these fields only if the operation exists, and truncates long values.
             ("report.proof", ANY),
             ("report.proof[]", ANY),
             ("report.error", ANY),
@@ -119,7 +119,7 @@ fn report() -> RpcSpec {
             ("report.schema_version", ANY),
             ("report.schema_checksum", ANY),
             ("report.epoch", ANY),
-            // The registry reads these results only if the step is open.
+            // The registry reads these results only if it is waiting for the step's report.
             ("report.backup_taken.*", ANY),
             ("report.database_loaded.*", ANY),
             ("report.schema_changed.*", ANY),
@@ -173,11 +173,11 @@ fn health() -> RpcSpec {
             ("health.tenants[].tried", ANY),
             ("health.tenants[].not_ready", ANY),
             ("health.tenants[].not_ready.cause", FieldKind::OnlyBad(&FieldKind::Enum(false))),
-            // Shortened when it is stored.
+            // The registry truncates a long detail before storing it.
             ("health.tenants[].not_ready.detail", ANY),
             ("health.tenants[].not_ready.since", FieldKind::Unread),
             ("health.tenants[].schema_version", ANY),
-            // The leader keeps these only in memory, and drops or clamps invalid values.
+            // The leader keeps these statistics only in memory, and drops or clamps invalid values.
             ("health.tenants[].vitals.*", ANY),
             ("health.tenants[].audited", ANY),
         ],

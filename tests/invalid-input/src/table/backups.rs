@@ -1,10 +1,12 @@
-//! Table rows for the RPCs of `BackupService`, and for those with which agents open stores. The fleet has no store.
+//! Table rows for the RPCs of `BackupService`, and for the RPCs that agents call to access backup stores. The test
+//! fleet has no backup store.
 
 use serde_json::json;
 
 use super::*;
 
-/// Any number is accepted here; the state machine checks it only after it has found the tenant.
+/// Every number counts as valid here. The state machine checks the number only after it has looked up the tenant,
+/// group or region, and the samples fail at that lookup.
 const COUNT: FieldKind = FieldKind::Number(|_| true);
 const INTERVAL: FieldKind = FieldKind::Length(is_length);
 const KEY: FieldKind = FieldKind::Text(|text| is_visible(text, 1, 1024));
@@ -274,7 +276,8 @@ pub(super) fn is_time(seconds: i64, nanos: i32) -> bool {
     is_length(seconds, nanos) && seconds < 253_402_300_800
 }
 
-/// The agent has no open step, and its group has no archive.
+/// The rows for the agents' RPCs. The calling agent has no running step and its group has no WAL archive, so the
+/// registry denies it access to stores and keys.
 fn of_agents() -> [RpcSpec; 4] {
     let denied = |call, base, fields| RpcSpec {
         call,
@@ -320,7 +323,7 @@ fn of_agents() -> [RpcSpec; 4] {
                     ("report.contents.ranges.*", ANY),
                     ("report.contents.growing", ANY),
                     ("report.contents.missing_segment", FieldKind::Text(|text| is_line(text, 24))),
-                    // Shortened and made printable, never refused.
+                    // The registry accepts any text here. It truncates the text and makes it printable.
                     ("report.error", FieldKind::Text(|_| true)),
                     ("deleted", FieldKind::Part(None)),
                 ],

@@ -55,7 +55,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("clear_credentials", ANY),
                     ("rotate_secret", ANY),
                     ("overlap", FieldKind::Length(is_overlap)),
-                    // `tables` cannot be combined with `add_tables` and `remove_tables`, which use the same parser.
+                    // `tables` is not tested, because it cannot be combined with the sample's `add_tables` and
+                    // `remove_tables`. Those two fields test the same parser.
                     ("tables", FieldKind::Unread),
                     ("tables[]", FieldKind::Unread),
                     ("add_tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
@@ -64,7 +65,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("remove_tables[]", FieldKind::Text(is_table)),
                     ("all_tables", FieldKind::OnlyBad(&ANY)),
                     ("clear_mask", ANY),
-                    // The registry reads these only after it has found the stream.
+                    // The registry reads these fields only after it has found the stream, and the sample's stream
+                    // does not exist.
                     ("mask.*", FieldKind::Unread),
                     ("credentials.*", FieldKind::Unread),
                 ],
@@ -93,7 +95,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The registry ignores a report on a stream that is not the caller's.
+            // The registry ignores a report about a stream that does not belong to the calling agent.
             fields: vec![("reports.*", ANY), ("epoch", ANY)],
         },
     ]

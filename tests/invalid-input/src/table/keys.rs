@@ -90,7 +90,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("store", EMPTY_OR_NOT),
                 ("generation", ANY),
                 ("unreadable", ANY),
-                // Shortened and made printable, never refused.
+                // The registry accepts any text here. It truncates the text and makes it printable.
                 ("error", FieldKind::Text(|_| true)),
             ],
         },
@@ -99,7 +99,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({"store": "vn"}),
             ends: BaselineOutcome::Refused(Reason::PermissionDenied),
-            // An object that cannot be read is left as it is.
+            // `objects` may hold anything, because the registry leaves an unreadable key object unchanged.
             fields: vec![("store", NEVER), ("generation", ANY), ("objects.*", ANY)],
         },
     ]

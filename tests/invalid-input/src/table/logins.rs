@@ -60,7 +60,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The registry ignores a key that is not a login id.
+            // The registry ignores an entry of `statuses` whose key is not a login id.
             fields: vec![("known_version", ANY), ("statuses{}", ANY)],
         },
     ]

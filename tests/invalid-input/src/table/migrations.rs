@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::*;
 
-/// Any line of text passes here. The state machine looks up the version only after it has found the tenant and the
-/// channel, and the samples fail before that.
+/// Any line of text counts as valid here. The state machine looks up the tenant and the channel before the version,
+/// and the samples fail at those earlier lookups.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
 const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
@@ -147,7 +147,7 @@ fn waves() -> Fields {
         ("labels{}", FieldKind::Labels),
         ("canary_tenants", FieldKind::Many(256)),
         ("canary_tenants[]", NEVER),
-        // A count cannot be combined with the sample's `canary_tenants`.
+        // Every count is invalid here, because it cannot be combined with the sample's `canary_tenants`.
         ("canary_count", FieldKind::Number(|_| false)),
         ("waves", FieldKind::Many(64)),
         // A wave with `=` in it is a label selector, so such a text is valid.

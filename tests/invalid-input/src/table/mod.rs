@@ -1,6 +1,6 @@
 //! The table of RPCs. Each row has a caller, a sample request, that request's outcome, and the kind of each field.
 //!
-//! This crate puts invalid values into the samples. The registry's tests of dry runs and roles send them too.
+//! This crate puts invalid values into the samples. The registry's own tests of dry runs and roles reuse the samples.
 //!
 //! A sample must not change the fleet. So the sample of a write either sets `validateOnly`, or is built to fail as late
 //! as possible, for example on a stale etag or an unknown region. An invalid value must be rejected earlier than that,
@@ -34,7 +34,8 @@ use crate::rejection::{self, BaselineOutcome};
 
 /// One RPC's row in the table.
 pub struct RpcSpec {
-    /// Such as `TenantService/CreateTenant`. An agent's session has a row for each message: `…/Session#hello`.
+    /// The RPC's name, such as `TenantService/CreateTenant`. An agent's session has one row for each message type,
+    /// such as `AgentService/Session#hello`.
     pub call: &'static str,
     pub who: Caller,
     /// The sample request, in protobuf's JSON form.
@@ -50,7 +51,7 @@ pub const NOT_CALLED: [(&str, &str); 2] = [
     ("ClusterService/SaveSnapshot", "its request is empty"),
 ];
 
-/// The values in the samples that exist only in a running fleet.
+/// Values that the sample requests need, and that only a running fleet can provide.
 pub struct FleetValues {
     /// The id of the tenant cho-ray.
     pub tenant: String,
@@ -64,7 +65,7 @@ pub struct FleetValues {
 }
 
 impl FleetValues {
-    /// Values for tests without a fleet. The ids are well formed, and name nothing.
+    /// Values for tests without a fleet. The ids are well formed, but do not refer to anything that exists.
     pub fn placeholders() -> FleetValues {
         FleetValues {
             tenant: "t_0123456789ab".to_owned(),
@@ -104,7 +105,8 @@ impl RpcSpec {
         self.call.split_once('#').map_or(self.call, |(rpc, _)| rpc)
     }
 
-    /// The paths that this row must cover: all of them, or in a session those of the row's message.
+    /// The paths that this row must cover. An ordinary RPC's row covers all paths. A row of an agent's session covers
+    /// only the paths of its own message type.
     pub fn own<'a>(&self, paths: &'a [String]) -> Vec<&'a String> {
         let part = self.call.split_once('#').map(|(_, part)| part);
         let is_own = |path: &&String| {
@@ -148,7 +150,8 @@ type Fields = Vec<(&'static str, FieldKind)>;
 /// A text field in which none of the generated texts is valid.
 const NEVER: FieldKind = FieldKind::Text(|_| false);
 const EMPTY_OR_NOT: FieldKind = FieldKind::Text(str::is_empty);
-/// Only invalid request ids are sent. A valid one would be refused as reused, because an earlier case has sent it.
+/// Only invalid request ids are sent. Every RPC gets the same generated texts, so a valid id would be sent more than
+/// once and refused as reused.
 const REQUEST_ID: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 64)));
 const REASON: FieldKind = FieldKind::Text(|text| is_line(text, 500));
 const NOTE: FieldKind = FieldKind::Text(|text| is_line(text, 200));

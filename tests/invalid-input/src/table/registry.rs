@@ -60,7 +60,7 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             fields: all([
                 vec![
                     ("shard", EMPTY_OR_NOT),
-                    // A sequence after the last record is valid, and returns no records.
+                    // A sequence number after the last record is valid. The call then returns no records.
                     ("from_sequence", ANY),
                     ("follow", ANY),
                     ("limit", ANY),
@@ -74,8 +74,8 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // No cases: segments are signed, so changing one field only breaks the signature. The registry's own tests
-            // cover forged segments.
+            // These fields are not tested. Segments are signed, so changing a field would only break the signature.
+            // The registry's own tests cover forged segments.
             fields: vec![
                 ("segments.*", ANY),
                 ("newest_segments.*", ANY),
@@ -93,8 +93,8 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             fields: all([
                 vec![
                     ("tenant", EMPTY_OR_NOT),
-                    // Send only invalid names, because a valid name that no principal has is refused with another
-                    // reason.
+                    // Send only invalid names. A valid name would match no principal, so the call would fail with
+                    // `PRINCIPAL_NOT_FOUND`.
                     ("person", FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 500))),
                     ("action", FieldKind::Text(|text| text.len() <= 500)),
                     ("text", FieldKind::Text(|text| text.len() <= 500)),
@@ -307,8 +307,8 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
             ends: BaselineOutcome::Refused(Reason::RegionUnknown),
             fields: vec![
-                // The registry ignores this id. It does not store the token's secret, so it could not answer a retry
-                // with the same token.
+                // The registry ignores the request id of this call. It could not return the same token to a retry,
+                // because it does not store the token's secret.
                 ("request_id", FieldKind::Unread),
                 ("validate_only", ANY),
                 ("role", FieldKind::Enum(false)),

@@ -46,7 +46,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("report.standbys[].replay_lag_ms", ANY),
                 ("report.standbys[].slot_lost", ANY),
                 ("report.lsn", ANY),
-                // Shortened and made printable, never refused.
+                // The registry accepts any text here. It truncates the text and makes it printable.
                 ("report.error", FieldKind::Text(|_| true)),
                 ("report.diverged.*", ANY),
             ],
@@ -58,7 +58,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ends: BaselineOutcome::Done,
             fields: vec![
                 ("replaced_databases", FieldKind::Many(1_000)),
-                // A name of another form is ignored.
+                // The registry ignores a name that does not look like the name of a replaced database.
                 ("replaced_databases[]", FieldKind::Text(|_| true)),
             ],
         },
@@ -84,7 +84,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("failover", ANY),
                 ("failover.to", EMPTY_OR_NOT),
                 ("failover.accept_data_loss", ANY),
-                // Read only together with accept_data_loss.
+                // The registry reads this field only if `accept_data_loss` is set.
                 ("failover.confirm", ANY),
                 ("pause", FieldKind::Length(|_, _| false)),
                 ("set_lease", FieldKind::Length(|_, _| false)),

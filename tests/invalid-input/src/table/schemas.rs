@@ -3,9 +3,9 @@
 use super::*;
 use serde_json::json;
 
-/// 32 zero bytes in base64: the hash of no stored chunk.
+/// 32 zero bytes in base64. No stored chunk has this hash.
 const HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-/// Only the wrong lengths are sent.
+/// A hash field to which only values of the wrong length are sent.
 const BAD_HASH: FieldKind = FieldKind::OnlyBad(&FieldKind::Sha256);
 
 pub(super) fn rpc_specs() -> Vec<RpcSpec> {
@@ -104,7 +104,8 @@ fn migrations(list: &'static str) -> Fields {
     all([vec![(list, ANY)], migration(&format!("{list}[]"), &format!("{list}[0]"))])
 }
 
-/// The fields of the migration at the path `place`. Errors call that path `named`.
+/// The fields of the migration at the path `place`, such as `versions[]`. `named` is the same path as errors spell it,
+/// such as `versions[0]`.
 fn migration(place: &str, named: &str) -> Fields {
     let path = |name: &str| -> &'static str { Box::leak(format!("{place}.{name}").into_boxed_str()) };
     let file = |file: &str| {

@@ -102,7 +102,7 @@ fn lifecycle() -> Vec<RpcSpec> {
                 ("validate_only", ANY),
                 ("tenant", FieldKind::Part(Some("tenant"))),
                 ("tenant.id", NEVER),
-                // Read only when the id is empty.
+                // The registry reads the slug only if the id is empty.
                 ("tenant.slug", FieldKind::Unread),
                 ("tenant.database_settings{}", FieldKind::Unread),
                 ("tenant.display_name", FieldKind::Text(|text| !text.is_empty() && is_line(text, 200))),
@@ -429,7 +429,8 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("limits", limits("limits")),
                 ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
                 ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
-                // No case leaves this field out, because without `instead_of` the call would really set the limits.
+                // Every case keeps `instead_of`. Its values are not the current limits, which makes the call fail.
+                // Without the field, the call would really set the limits.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),
                 ("instead_of.per_region", ANY),

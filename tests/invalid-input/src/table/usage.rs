@@ -97,7 +97,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The leader keeps the report only in memory, and skips what it cannot parse.
+            // The leader keeps the report only in memory, and skips any entry that it cannot parse.
             fields: vec![("report.*", ANY)],
         },
         RpcSpec {
@@ -105,7 +105,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // The leader keeps the report only in memory, and skips what it cannot parse.
+            // The leader keeps the report only in memory, and skips any entry that it cannot parse.
             fields: vec![
                 ("report.*", ANY),
                 ("answers{}", ANY),

@@ -1,4 +1,4 @@
-//! Invalid client certificates are rejected in the TLS handshake, and unknown identities at their first call.
+//! A node rejects an invalid client certificate in the TLS handshake. It rejects an unknown identity at the first call.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -30,7 +30,7 @@ pub struct Leaf {
     pub key: String,
 }
 
-/// Issues test certificates under a root CA: the cluster's own, or a foreign one.
+/// Issues test certificates under either the cluster's root CA or an unrelated root CA.
 struct TestIssuer {
     root: Authority,
     issuing: Authority,

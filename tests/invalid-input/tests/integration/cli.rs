@@ -1,4 +1,4 @@
-//! Invalid input through `reeve`: checks the exit code, the output, and that nothing changed.
+//! Runs `reeve` with invalid input. Checks the exit code and the output, and that the fleet did not change.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -233,7 +233,7 @@ impl CliRunner<'_> {
         all
     }
 
-    /// The shell command line for `run`. The arguments must not need quotes.
+    /// The command that `run` would execute, as a shell command line. This does not quote the arguments.
     pub fn line(&self, words: &[String]) -> String {
         let words = self.as_admin(words, &self.world.target_address);
         format!("{} {}", self.path.display(), words.join(" "))

@@ -18,9 +18,10 @@ use crate::generated::{UNKNOWN_FIELD, text_field};
 use crate::rewriting_proxy::{ExtraFields, RewritingProxy};
 use crate::{ChangeDetector, Tally, note};
 
-/// More items than any list in these cases may have.
+/// A list length that exceeds the limit of every list in these cases.
 const BATCH: usize = 10_000;
-/// One argument may have 128 KiB, and a request 1 MiB, so an oversized request needs several arguments.
+/// The size of one long argument. Linux limits an argument to 128 KiB, so it takes several arguments to exceed the
+/// request limit of 1 MiB.
 const WORD_BYTES: usize = 100_000;
 const WORDS: usize = 11;
 
@@ -100,8 +101,8 @@ fn much() -> [(&'static str, CliCase); 2] {
     ]
 }
 
-/// Requests that only a proxy can produce. The CLI chooses page tokens and etags itself, resolves one claim at a time,
-/// and sends no unknown fields.
+/// Cases in which `RewritingProxy` makes the CLI's request invalid. No CLI argument can produce these requests: the
+/// CLI chooses page tokens and etags itself, resolves one claim at a time, and sends no unknown fields.
 async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraFields); 4]> {
     let mut tenants = world.api()?.tenants();
     let first = ListTenantsRequest { page_size: 1, ..Default::default() };
@@ -139,7 +140,7 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
     ])
 }
 
-/// Checks the output of a dry run, which in every format must state that nothing was changed.
+/// Checks the output of a dry run. In every format, the output must state that nothing was changed.
 fn untrue(ran: &Output, form: &str) -> Vec<String> {
     let output = String::from_utf8_lossy(&ran.stdout);
     let expected_text = match form {

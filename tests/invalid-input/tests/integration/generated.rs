@@ -14,11 +14,13 @@ use tonic::transport::Channel;
 
 use crate::{ChangeDetector, Tally};
 
-/// Sizes in bytes over the limits for an ordinary request, an unauthenticated one and a schema push, in that order.
+/// A size in bytes that exceeds the limit for an ordinary request.
 const TOO_LONG: usize = 1_100_000;
+/// A size in bytes that exceeds the limit for an unauthenticated request.
 const TOO_LONG_JOINER: usize = 70_000;
+/// A size in bytes that exceeds the limit for a schema push.
 const TOO_LONG_PUSH: usize = 4_200_000;
-/// The calls that may be as large as a push.
+/// The RPCs whose requests may be as large as a schema push.
 const LARGE_CALLS: [&str; 6] = [
     "CdcService/CreateStream",
     "CdcService/UpdateStream",
@@ -78,7 +80,7 @@ impl RpcRunner<'_> {
         }
         self.unknown(&base).await?;
         self.whole(&base).await?;
-        self.check_unchanged("the cases of the whole request").await?;
+        self.check_unchanged("the cases that are not about a single field").await?;
         self.fields(&unnamed, paths).await
     }
 
@@ -88,7 +90,7 @@ impl RpcRunner<'_> {
         request.get_field_by_name(TRIED).is_some()
     }
 
-    /// Checks that a dry run ends as the real call does.
+    /// Checks that a dry run has the same outcome as the real call.
     async fn tried(&mut self, unnamed: &DynamicMessage) -> Result<()> {
         let mut message = unnamed.clone();
         self.renew(&mut message);
@@ -96,8 +98,9 @@ impl RpcRunner<'_> {
         self.row("as a dry run", message.encode_to_vec(), Expect::Legal, false).await
     }
 
-    /// Adds an unknown field, as a later release would, to the request and to each message in it. A write must reject
-    /// the field, because it could change the request's meaning. All other calls must ignore it.
+    /// Adds an unknown field to the request and to each message in it, as a client from a later release might. A write
+    /// must reject the field, because the field could change the request's meaning. All other calls must ignore the
+    /// field.
     async fn unknown(&mut self, base: &DynamicMessage) -> Result<()> {
         const WHAT: &str = "with an unknown field";
         let (bytes, field) = (base.encode_to_vec(), text_field(UNKNOWN_FIELD, b"x"));
@@ -130,8 +133,8 @@ impl RpcRunner<'_> {
                 Some(held) => format!("{name}[{held}].{UNKNOWN_FIELD}"),
                 None => format!("{name}.{UNKNOWN_FIELD}"),
             };
-            // A request with an update mask may have unknown fields in its resource, because the client sends back a
-            // resource that it may have read from a newer node.
+            // A request with an update mask may have unknown fields in its resource. The client reads the resource
+            // and sends it back, and a node of a later release may have added those fields.
             let expect = match is_masked {
                 true => Expect::Legal,
                 false => Expect::Unknown(path),
@@ -155,7 +158,7 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// Gives the message a request id of its own, unless the case has set one.
+    /// Replaces the sample's request id with a unique id. An id that the case itself has set is kept.
     fn renew(&self, message: &mut DynamicMessage) {
         let of_base = |value: &Value| value.as_str() == Some(REQUEST_ID);
         if message.get_field_by_name("request_id").is_some_and(|value| of_base(&value)) {
@@ -201,8 +204,8 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// Checks that the cases since the last check changed nothing. This runs after a batch of cases rather than after
-    /// each, because it takes several times as long as a case.
+    /// Checks that the fleet has not changed since the last check. A check takes several times as long as a case, so
+    /// it runs only once for each batch of cases.
     async fn check_unchanged(&mut self, rows: &str) -> Result<()> {
         let changes = self.watch.changes().await?.into_iter();
         let faults = changes.map(|change| format!("{} {rows}\n    {change}", self.spec.call));
@@ -210,8 +213,9 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// The messages to send. A session starts with a hello. The registry does not acknowledge a valid hello or health
-    /// report, so a heartbeat follows, which it does acknowledge.
+    /// The messages to send for one case. An agent's session must start with a hello. The registry does not
+    /// acknowledge a valid hello or health report, so the test sends a heartbeat after either and waits for the
+    /// heartbeat's acknowledgement.
     fn messages(&self, bytes: Vec<u8>, expect: &Expect) -> Result<Vec<Vec<u8>>> {
         let encode = |json: serde_json::Value| -> Result<Vec<u8>> {
             Ok(DynamicMessage::deserialize(self.method.input(), json)?.encode_to_vec())

@@ -1,4 +1,4 @@
-//! Unusual and malformed headers, both those that HTTP/2 allows and those that it forbids.
+//! Sends unusual and malformed headers to a node. HTTP/2 allows some of these headers, and forbids the others.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         ("x-tenant", "bach-mai"),
         ("x-real-ip", long.as_str()),
     ] {
-        // The node ignores these headers or their invalid values, so the call succeeds.
+        // The call must succeed, because the node ignores either the header itself or its invalid value.
         let response = resolve(world, &[(name, value)]).await;
         let faults = response.as_ref().err().cloned().into_iter().collect();
         note(watch, tally, &format!("{name}: {:.40}", value), faults, &format!("{response:?}")).await?;
@@ -148,7 +148,7 @@ fn odd_headers() -> Vec<(&'static str, &'static str, Vec<Header<'static>>)> {
         ("a value that is not ASCII", ANSWERED, and((b"x-tenant", b"\xff\xfe"))),
         ("two paths", RESET, and((b":path", RESOLVE.as_bytes()))),
         ("an unknown pseudo-header", SENT_AWAY, and((b":tenant", b"bach-mai"))),
-        ("a header of HTTP/1", RESET, and((b"connection", b"upgrade"))),
+        ("a header that only HTTP/1 allows", RESET, and((b"connection", b"upgrade"))),
         ("a content length that differs from the body's", RESET, and((b"content-length", b"1"))),
         ("a negative content length", RESET, and((b"content-length", b"-1"))),
         ("binary that is not base64", ANSWERED, and((b"x-tenant-bin", b"!!!"))),

@@ -1,4 +1,5 @@
-//! Invalid input to a real fleet is rejected with a reason, a field and a fix, and changes nothing.
+//! A real fleet rejects invalid input and stays unchanged. Each error gives a reason, names the field and suggests a
+//! fix.
 
 mod certificates;
 mod cli;
@@ -43,7 +44,7 @@ pub async fn note(
     Ok(())
 }
 
-/// Finds what has changed in the fleet since its last check.
+/// Detects changes to the fleet between one check and the next.
 pub struct ChangeDetector {
     api: reeve_client::grpc::Api,
     before: Fingerprint,
@@ -56,7 +57,7 @@ impl ChangeDetector {
         Ok(ChangeDetector { api, before })
     }
 
-    /// Ignores the changes so far, which the test made as setup.
+    /// Ignores all changes so far. A test calls this after it has changed the fleet on purpose, as setup.
     pub async fn forget(&mut self) -> Result<()> {
         self.before = fingerprint::capture(&self.api).await?;
         Ok(())
@@ -98,7 +99,8 @@ async fn invalid_input_is_rejected_with_its_field_and_changes_nothing() -> Resul
     Ok(())
 }
 
-/// `REEVE_TEST_ONLY=PolicyService,headers` runs only the calls and parts whose names contain one of those words.
+/// Whether to run this RPC or this part of the test. For example, `REEVE_TEST_ONLY=PolicyService,headers` selects only
+/// the names that contain `PolicyService` or `headers`.
 fn is_selected(name: &str) -> bool {
     std::env::var("REEVE_TEST_ONLY").map_or(true, |only| only.split(',').any(|word| name.contains(word)))
 }

@@ -1,4 +1,4 @@
-//! A proxy between `reeve` and a node that adds fields which no command can send.
+//! A proxy between `reeve` and a node. The proxy adds request fields that no CLI command can send.
 //!
 //! ```text
 //! reeve ─► RewritingProxy: the same call with extra fields ─► the node rejects it ─► reeve prints the error

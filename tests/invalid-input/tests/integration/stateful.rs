@@ -1,4 +1,5 @@
-//! Requests that are invalid because of the fleet's state or their size: taken, stale, spent or too large.
+//! Hand-written invalid requests. Many depend on the fleet's state, such as a slug that is taken, a stale etag or a
+//! used token. Others are too large, or have a value that is almost valid.
 
 use std::future::Future;
 use std::time::Duration;
@@ -21,9 +22,9 @@ use tonic::{Response, Status};
 
 use crate::{ChangeDetector, Tally};
 
-/// More items than any list in these cases may have.
+/// A list length that exceeds the limit of every list in these cases.
 const BATCH: usize = 10_000;
-/// A UUIDv7 from 2024, which is too old for a request id.
+/// A UUIDv7 with a timestamp from 2024. The registry refuses a request id that is this old.
 const OLD_ID: &str = "018cc251-f400-7000-8000-000000000000";
 
 pub struct StatefulCases<'a> {
@@ -165,12 +166,15 @@ impl StatefulCases<'_> {
         self.refused("a repeated request", Expect::Legal, groups.clone().create_region(region("eu", used)))
             .await?;
         self.refused(
-            "a used id for another region",
+            "a request id reused for another region",
             reused.clone(),
             groups.create_region(region("us", used)),
         )
         .await?;
-        self.create("a used id for another call", reused, |order| order.request_id = used.to_owned()).await?;
+        self.create("a request id reused for another call", reused, |order| {
+            order.request_id = used.to_owned()
+        })
+        .await?;
         self.create("an expired request id", field("request_id"), |order| {
             order.request_id = OLD_ID.to_owned();
         })

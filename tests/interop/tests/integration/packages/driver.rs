@@ -1,16 +1,18 @@
 //! Sends the contract's requests to one language's client.
 //!
-//! A driver is a program that builds its client from the environment, prints `{"id":0}`, and then answers each JSON
-//! line of its input with a line that has the same `id`, in any order. It closes the client when its input ends.
+//! A driver is a program that configures a client from environment variables and then prints `{"id":0}`. It reads one
+//! JSON request per line, and prints a reply with the same `id`. Replies may come in any order. The driver closes the
+//! client when its input ends.
 //!
 //! | `op` | Fields | Reply |
 //! |---|---|---|
 //! | `resolve` | `kind`, `key` | `tenant`, `slug`, `settings` |
 //! | `write` | `host`, `visit`, `hold_ms` | the columns of [`PROBE`], from a transaction that inserts the visit |
 //! | `read` | `host` | the columns of [`PROBE`], from the read pool |
-//! | `each` | optional `channel`, `labels`, `copies` | `slugs`, sorted, of the tenants that a job ran for |
+//! | `each` | optional `channel`, `labels`, `copies` | `slugs`: the sorted slugs of the tenants that a job ran for |
 //!
-//! A failure has `error`, and the client's own errors also `status` and `reason`.
+//! The reply to a failed request has the field `error`. If the error is one of the client's own, the reply also has
+//! `status` and `reason`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -30,13 +32,13 @@ use tokio::time::timeout;
 
 use super::{TIMEOUT, rust_driver};
 
-/// The drivers other than Rust's: the language, and a command relative to the repository.
+/// The drivers that run as child processes. Each has a language, and a command relative to the repository's root.
 pub(super) const DRIVERS: &[(&str, &[&str])] =
     &[("node", &["scripts/node.sh", "driver"]), ("python", &["scripts/python.sh", "driver"])];
 
 pub(super) const PROBE: &str = "SELECT current_database()::text AS database, session_user::text AS role, \
                                 inet_server_port() AS port, pg_is_in_recovery() AS standby";
-/// A driver's first start may install its libraries.
+/// This timeout is long because a driver may install its libraries when it first starts.
 const START_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The requests that await a reply; `None` once the program's output has ended.
@@ -97,7 +99,7 @@ impl Driver {
                     eprintln!("the {language} driver printed {line:?}");
                     break;
                 };
-                // The request may have timed out.
+                // Ignore a failed send: the request may have timed out and dropped its receiver.
                 let _ = sender.send(reply);
             }
             *waiting.lock().await = None;
@@ -119,7 +121,7 @@ impl Driver {
         self.send(json!({"op": "read", "host": host})).await
     }
 
-    /// Inserts a new visit. The reply gets its id as `visit`.
+    /// Inserts a new row into the table `visit`. Adds the row's id to the reply, in the field `visit`.
     pub(super) async fn write(&self, host: &str, hold_ms: u64) -> Result<Value> {
         let visit = format!("{}-{}", self.language, self.next_id.fetch_add(1, Ordering::Relaxed));
         let request = json!({"op": "write", "host": host, "visit": visit, "hold_ms": hold_ms});
@@ -128,8 +130,8 @@ impl Driver {
         Ok(reply)
     }
 
-    /// The expected status and reason for a suspended tenant. The Rust client differs from the others: it was released
-    /// with 503, and keeps that for compatibility.
+    /// The expected status and reason for a suspended tenant. The Rust client differs from the other clients: it
+    /// returns 503 to stay compatible with its earlier releases.
     pub(super) fn suspended(&self) -> (u16, &'static str) {
         match self.backend {
             Backend::Rust(_) => (503, "TENANT_NOT_SERVING"),
@@ -180,7 +182,7 @@ pub(super) fn oidc_token_file(identity: &Path) -> Option<PathBuf> {
     Some(identity.join("jwt")).filter(|file| file.exists())
 }
 
-/// The Rust client's error as a driver reports it.
+/// Converts an error of the Rust client to a driver's JSON reply.
 fn failure(error: anyhow::Error) -> Value {
     let text = format!("{error:#}");
     match error.downcast::<reeve_client::Error>() {

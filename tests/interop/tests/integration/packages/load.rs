@@ -43,7 +43,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Each driver's workers take the tenants in turn, so that the requests in flight are for different ones.
+    /// Starts the workers. Each driver's workers pick tenants round-robin, so that concurrent requests go to different
+    /// tenants.
     pub(super) fn start(drivers: &[Arc<Driver>], tenants: &[Tenant], hold_ms: u64) -> Load {
         let mut load = Load { stop: Arc::default(), replies: Vec::new(), workers: JoinSet::new() };
         for driver in drivers {
@@ -71,7 +72,7 @@ impl Load {
         load
     }
 
-    /// Waits for `more` further replies from each driver.
+    /// Waits until each driver has sent `more` additional replies.
     pub(super) async fn advance(&mut self, more: usize) -> Result<()> {
         let counts = |replies: &[Arc<AtomicUsize>]| -> Vec<usize> {
             replies.iter().map(|count| count.load(Ordering::Relaxed)).collect()

@@ -1,4 +1,4 @@
-//! One contract for the Rust, Node and Python clients, which all run at once against one fleet.
+//! Checks that the Rust, Node and Python clients meet the same contract. All three run at once against one fleet.
 
 mod driver;
 mod load;
@@ -26,14 +26,14 @@ use self::driver::{DRIVERS, Driver};
 use self::load::{Load, Tenant, Write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Longer than a client trusts its cache without contact to the registry.
+/// How long the registry stays down. This is longer than a client trusts its cache without contact with the registry.
 const OUTAGE: Duration = Duration::from_secs(12);
 const ONBOARDING_AT_ONCE: usize = 3;
-/// The tenants of the resolve table that the drivers may see.
+/// The tenants from the cases in `contract.json` that the drivers are allowed to resolve.
 const VISIBLE: [&str; 4] = ["cho-ray", "hue", "da-nang", "charite"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_resolve_alike_and_follow_a_rotation_and_a_killed_leader() -> Result<()> {
+async fn clients_resolve_alike_and_keep_working_through_a_rotation_and_a_leader_crash() -> Result<()> {
     let world =
         TestFleet::start_with(|fleet| fleet.schema("visits", root().join("tests/interop/visits"))).await?;
     let mut contract = Contract::start(world, &["vn"; 3]).await?;
@@ -83,8 +83,8 @@ async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> 
     let (fleet, address) = (&mut world.fleet, provider.address());
     fleet.add_external_agent("us-1", "us", "us-1", &address).await?;
     fleet.add_external_agent("us-2", "us", "us-1", &address).await?;
-    // Put two tenants on the external server. They share the provider's CA, which a watch sends only once, so the
-    // clients must reuse it for the second tenant.
+    // Put two tenants on the external server. Both use the provider's CA certificate. A watch sends that certificate
+    // only once, so the clients must reuse it for the second tenant.
     let mut contract = Contract::start(world, &["us", "vn", "us"]).await?;
     for tenant in [&contract.tenants[0], &contract.tenants[2]] {
         contract.writes_reach_port(tenant, address.port).await?;
@@ -104,7 +104,7 @@ struct Contract {
     world: TestFleet,
     tenants: Vec<Tenant>,
     drivers: Vec<Arc<Driver>>,
-    /// Every write of every load.
+    /// The writes from all `Load` runs that have finished.
     writes: Vec<Write>,
 }
 
@@ -126,8 +126,8 @@ impl Contract {
                 fields: [("beds".to_owned(), prost_types::Value { kind: Some(beds) })].into(),
             });
             operations.push((slug, tenants::create(api, order).await?));
-            // Limit how many onboardings run at once. Otherwise they would all finish near the end, and the wait for
-            // the first could time out.
+            // Limit how many onboardings run at once. If all ran together, even the first would finish late, and the
+            // wait for it could time out.
             if let Some(earlier) = number.checked_sub(ONBOARDING_AT_ONCE) {
                 done(&world, Some(operations[earlier].1.clone())).await?;
             }
@@ -156,7 +156,7 @@ impl Contract {
         Ok(Contract { world, tenants: created, drivers, writes: Vec::new() })
     }
 
-    /// Runs the cases of `contract.json` that a service can express with its client.
+    /// Runs those cases of `contract.json` that need only a client's ordinary `resolve` method.
     async fn resolve_table(&self) -> Result<()> {
         let mut table = cases(self.world.known())?;
         table.retain(|case| {
@@ -195,7 +195,7 @@ impl Contract {
     }
 
     /// Rotates the credentials of a busy and an idle tenant. The grace period is longer than the test waits, so a
-    /// rotation ends only if every client acknowledges it.
+    /// rotation finishes in time only if every client acknowledges the new credential.
     async fn rotation(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;
@@ -265,7 +265,7 @@ impl Contract {
     }
 
     async fn move_tenant(&mut self) -> Result<()> {
-        // Add the stores only now, because a store triggers a backup of every tenant.
+        // Add the backup stores as late as possible, because adding a store triggers a backup of every tenant.
         self.world.fleet.add_backup_stores(0).await?;
         let tenant = self.tenants[1].clone();
         self.writes_reach(&tenant, "us-1").await?;
@@ -274,7 +274,7 @@ impl Contract {
         self.move_to_vn(&tenant).await?;
         let writes = load.finish().await?;
         let other = writes.iter().find(|write| write.failed() && write.tenant.id != tenant.id);
-        ensure!(other.is_none(), "the move failed another tenant's write: {other:?}");
+        ensure!(other.is_none(), "another tenant's write failed during the move: {other:?}");
         self.writes.extend(writes);
         Ok(())
     }
@@ -291,7 +291,8 @@ impl Contract {
         self.writes_reach(tenant, "vn-1").await
     }
 
-    /// A spare agent takes over an external group. The server keeps running, so no write fails.
+    /// Kills the agent of an external group, and waits for the spare agent to take over. PostgreSQL keeps running, so
+    /// no write may fail.
     async fn lost_agent(&mut self) -> Result<()> {
         let mut load = Load::start(&self.drivers, &self.tenants[..1], 100);
         load.advance(10).await?;
@@ -305,9 +306,10 @@ impl Contract {
         self.finish_without_failures(load).await
     }
 
-    /// Checks that reads go to the standby, then takes down the primary's host and checks that the clients follow.
+    /// Checks that reads go to the standby. Then takes down the primary's host, and checks that the clients switch to
+    /// the new primary.
     async fn failover(&mut self) -> Result<()> {
-        // Add the standby only now, because it slows down onboarding.
+        // The standby is added here and not at the start, because a standby slows down onboarding.
         self.world.fleet.add_member("vn-1", "vn").await?;
         let fleet = &self.world.fleet;
         let (tenant, old) = (&self.tenants[0], fleet.wait_replicated("vn-1").await?.name());
@@ -334,8 +336,8 @@ impl Contract {
         self.drivers.iter().map(read).collect()
     }
 
-    /// Waits until the first certificates have expired. Each folder then holds a valid one, which the Rust client can
-    /// read.
+    /// Waits until the drivers' original certificates have expired. Each driver's identity folder must then hold a
+    /// renewed certificate, in a format that the Rust client can read.
     async fn renewal(&self, first_expiry: &[SystemTime]) -> Result<()> {
         let last = *first_expiry.iter().max().context("no drivers")?;
         tokio::time::sleep(last.duration_since(SystemTime::now()).unwrap_or_default()).await;
@@ -376,8 +378,8 @@ impl Contract {
         Ok(())
     }
 
-    /// Checks that each database holds its own committed writes and no other tenant's, and that closing the clients
-    /// releases their credentials.
+    /// Closes the clients, and checks that they release their credentials. Also checks that each database holds all of
+    /// its tenant's committed writes, and no row of another tenant.
     async fn finish(self) -> Result<()> {
         for driver in &self.drivers {
             driver.close().await?;

@@ -1,4 +1,4 @@
-//! Runs the Python package's own tests, and installs it as users do.
+//! Runs the Python package's own tests. One of them installs the package as a user would.
 
 use std::process::Command;
 
@@ -28,7 +28,7 @@ fn asgi_responses_sessions_and_websockets_stay_with_their_tenant() -> Result<()>
 }
 
 #[test]
-fn the_test_kit_finds_leaks_and_none_in_ordinary_django_and_fastapi_code() -> Result<()> {
+fn the_test_kit_detects_leaks_and_passes_ordinary_django_and_fastapi_code() -> Result<()> {
     unittest("test_kit")
 }
 

@@ -1,4 +1,5 @@
-//! Replicas in three languages enroll with one token and a JWT, and their jobs select the same tenants.
+//! Replicas of a service, written in three languages, enroll with a shared enrollment token and a JWT. A job that runs
+//! for each tenant must then select the same tenants in every language.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -100,8 +101,8 @@ async fn only_the_named_workload_enrolls(fleet: &Fleet, issuer: &Issuer, token: 
     Ok(())
 }
 
-/// Starts a rotation of the root CA, and checks that it waits for the old token to be revoked. Returns a new token,
-/// which pins both the old and the new root.
+/// Starts a rotation of the root CA, and checks that the rotation waits for the old token to be revoked. Returns a new
+/// token, which pins both the old and the new root.
 async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken) -> Result<JoinToken> {
     let start = v1::RotateCaRequest {
         request_id: request_id(),
@@ -121,8 +122,8 @@ async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken)
     };
     fleet.api().identities().revoke_enrollment_token(revoke).await?;
     is_refused(fleet, old, issuer.sign(json!({}))?, "token").await?;
-    // Swap the token's two pins, so that only the second matches the current root. Clients must handle that case once
-    // the root has changed.
+    // Swap the token's two pins, so that only the second pin matches the current root. Clients see the same situation
+    // after the root has changed, so they must try both pins.
     let text = new.to_string();
     let parts: Vec<&str> = text.rsplitn(3, '_').collect();
     Ok(format!("{}_{}_{}", parts[2], parts[0], parts[1]).parse()?)
@@ -153,7 +154,7 @@ async fn jobs_select_tenants(fleet: &Fleet, drivers: &[Driver]) -> Result<()> {
     };
     done(api.backups().clone_tenant(clone).await?.into_inner().operation).await?;
     for (filter, slugs) in [
-        // Run this case first, to confirm that every client sees the copy.
+        // Run this case first. It confirms that every client knows the cloned tenant, which the next cases must skip.
         (json!({"copies": true}), json!(["a", "b", "copy"])),
         (json!({}), json!(["a", "b"])),
         (json!({"channel": "visits"}), json!(["a"])),
@@ -186,7 +187,7 @@ async fn all_select(drivers: &[Driver], mut request: Value, slugs: Value) -> Res
     Ok(())
 }
 
-/// Signs JWTs, and serves its discovery document and key on loopback.
+/// A mock OIDC issuer. It signs JWTs, and serves its discovery document and public key on a loopback port.
 struct Issuer {
     url: String,
     key: EncodingKey,
@@ -217,7 +218,7 @@ impl Issuer {
         Ok(Issuer { url, key, key_fetches })
     }
 
-    /// A service account's token, with these claims changed.
+    /// Signs a JWT for the service account. The claims in `changes` override the defaults.
     fn sign(&self, changes: Value) -> Result<String> {
         let expires = jsonwebtoken::get_current_timestamp() + 3_600;
         let mut claims = json!({"iss": self.url, "aud": ["reeve"], "sub": SUBJECT, "exp": expires});

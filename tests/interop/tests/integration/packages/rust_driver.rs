@@ -19,8 +19,8 @@ pub(super) async fn start(nodes: &[String], folder: &Path, token: &JoinToken) ->
     std::fs::write(folder.join("client.key"), key.key_pem.as_bytes())?;
     std::fs::write(folder.join("client.crt"), identity.chain_pem)?;
     std::fs::write(folder.join("root.crt"), identity.root_pem)?;
-    // Allow enough pools that none is evicted. A request that waits on an evicted pool fails, and this driver does not
-    // retry.
+    // Set the limits so high that the client never evicts a pool. An eviction fails the requests that are waiting for
+    // a connection from that pool, and this driver does not retry them.
     let limits = Limits {
         pools_max: 128,
         connections_max: 256,

@@ -108,7 +108,8 @@ async fn no_transaction_of_rust_python_or_the_pool_fails_in_an_online_move() -> 
     fleet.shutdown().await
 }
 
-/// Uses one connection throughout. Returns each visit, with the port of the server that committed it.
+/// Inserts rows over a single connection to `reeve pool` until `stop` is set. Returns each row's id, with the port of
+/// the server that committed the row.
 async fn write_through_pool(port: u16, writer: u32, stop: Arc<AtomicBool>) -> Result<Vec<(String, i64)>> {
     let options = PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")

@@ -1,16 +1,17 @@
 //! The only three direct edits that Reeve makes to PostgreSQL's catalogs. They need a superuser.
 //!
-//! A restore uses two of them to keep the backup's values in generated columns and materialized views. These edits
-//! last only while the rows are loaded into a side database; decision 0032 has the reasons. The third undoes an edit
-//! of release 0.2.
+//! A restore uses two of the edits to keep the backup's values in generated columns and materialized views. These two
+//! are in effect only while the restore loads the rows into a side database. Decision 0032 has the reasons. The third
+//! edit reverts a catalog change that release 0.2 made.
 
 use reeve_database::backup::restore::computed::CatalogEdits;
 
-/// For a restore on a server that the agent runs itself.
+/// The edits for a restore on a server that the agent runs itself.
 pub const FOR_RESTORE: CatalogEdits =
     CatalogEdits { make_ordinary: MAKE_ORDINARY, make_generated: MAKE_GENERATED, set_query };
 
-/// Puts `nextval` and `setval` back in a database that release 0.2 froze for a move. It changes no other database.
+/// Restores the built-in `nextval` and `setval`, which release 0.2 replaced when it froze a database for a move. In
+/// any other database, the statement has no effect.
 pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \
     SET prolang = (SELECT oid FROM pg_language WHERE lanname = 'internal'), \
         prosrc = (ARRAY['nextval_oid', 'setval_oid', 'setval3_oid'])[pronargs] \
@@ -19,7 +20,8 @@ pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \
 /// Makes generated columns writable. It clears `atthasdef` too, so that the expression is not used as a default.
 const MAKE_ORDINARY: &str = "UPDATE pg_attribute SET attgenerated = '', atthasdef = false WHERE attgenerated = 's' \
     AND coalesce(pg_partition_root(attrelid)::oid, attrelid)::bigint = ANY ($1) RETURNING xmin::text";
-/// Undoes `MAKE_ORDINARY`, whose transaction id is `$1`, in the catalog rows that have not changed since.
+/// Undoes `MAKE_ORDINARY` in the catalog rows that have not changed since it ran. `$1` is the id of the transaction
+/// that ran `MAKE_ORDINARY`.
 const MAKE_GENERATED: &str =
     "UPDATE pg_attribute SET attgenerated = 's', atthasdef = true WHERE xmin::text = $1";
 

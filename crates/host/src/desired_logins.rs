@@ -1,4 +1,5 @@
-//! Persists which tenant roles may log in, with a checksum of each verifier, before PostgreSQL is changed.
+//! Saves the list of tenant roles that may log in, with a checksum of each role's password verifier. The agent updates
+//! this list before it changes a role in PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,14 +14,14 @@ use sha2::{Digest, Sha256};
 use crate::disk;
 use crate::hba::rules::HbaRules;
 
-/// Each role of a tenant's services that can log in: the tenant, the role, and the checksum of its verifier.
-/// The checksum is empty if the account cannot read verifiers.
+/// Lists the service roles of tenants that can log in. Each row has the tenant, the role, and the checksum of the
+/// role's verifier. The checksum is empty if the agent's account cannot read verifiers.
 const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, \
         CASE rolpassword WHEN '********' THEN '' ELSE encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') END \
     FROM {roles} WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND oid IN {our_roles} \
     AND (rolpassword LIKE 'SCRAM-SHA-256$%' OR rolpassword = '********')";
 
-/// Which tenant roles may log in.
+/// The tenant roles that may log in.
 pub struct DesiredLogins {
     path: PathBuf,
     wanted: Mutex<BTreeMap<String, String>>,
@@ -74,13 +75,14 @@ impl DesiredLogins {
         Ok(self.keep(taken)?)
     }
 
-    /// Replaces the saved logins with the catalog's, even for tenants without HBA rules. Call it after a promotion:
-    /// until then, the former primary's agent changed the logins, so the saved ones are out of date.
+    /// Replaces the saved logins with the logins in the catalog, even for tenants without HBA rules. Call this after a
+    /// promotion. Until the promotion, the former primary's agent made all changes to logins, so this agent's saved
+    /// list is out of date.
     pub async fn take_from_catalog(&self, server: &Server) -> Result<(), Error> {
         let there: Vec<(String, String, String)> =
             sqlx::query_as(server.fill(CAN_LOG_IN)).fetch_all(server).await?;
         let taken: BTreeMap<String, String> = there.into_iter().map(|(_, role, sum)| (role, sum)).collect();
-        // A full disk on the agent's side must not stop a promotion.
+        // A promotion must succeed even if the agent's disk is full.
         if let Err(error) = self.change(|wanted| wanted.clone_from(&taken)) {
             tracing::warn!(%error, "the logins could not be saved");
             *self.wanted.lock() = taken;

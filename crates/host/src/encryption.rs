@@ -29,12 +29,13 @@ const DEPTH_MAX: u8 = 16;
 const CRYPT_UUIDS: [&str; 5] =
     ["CRYPT-LUKS1-", "CRYPT-LUKS2-", "CRYPT-PLAIN-", "CRYPT-TCRYPT-", "CRYPT-BITLK-"];
 
-/// The last reading. Clones share it.
+/// Checks periodically whether the folders are encrypted, and keeps the last reading. Clones share that reading.
 #[derive(Clone, Default)]
 pub struct Detector(Arc<Mutex<Option<Report>>>);
 
 impl Detector {
-    /// Takes readings from now on, and waits briefly for the first. A file system that hangs delays only the readings.
+    /// Starts a task that takes readings, and waits briefly for the first reading. If a file system hangs, only that
+    /// task is delayed.
     pub async fn start(&self, host: Host) {
         let (last, tasks) = (self.0.clone(), host.tasks().clone());
         let (taken, first) = tokio::sync::oneshot::channel::<()>();
@@ -61,12 +62,13 @@ impl Detector {
 
 fn report(sysfs: &Path, data_dir: &Path, work_folder: &Path) -> Report {
     let check = |folder: &Path| of_folder(sysfs, folder);
-    // Each of these may be a link or a mount point.
+    // Check each folder separately, because any of them may be a link or a mount point.
     let scratch = ["", "scratch", "clone", "restored", "archive"].map(|name| check(&work_folder.join(name)));
     Report { data: check(data_dir), wal: check(&data_dir.join("pg_wal")), scratch: worst(scratch) }
 }
 
-/// A folder that does not exist yet will be created on its parent's device.
+/// Checks the device that holds a folder. If the folder does not exist yet, this checks its nearest existing ancestor,
+/// because the folder will be created on that device.
 fn of_folder(sysfs: &Path, folder: &Path) -> Folder {
     let is_missing =
         |path: &Path| fs::symlink_metadata(path).is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound);
@@ -82,7 +84,7 @@ fn of_folder(sysfs: &Path, folder: &Path) -> Folder {
     }
 }
 
-/// `device` is a block device's own folder in sysfs.
+/// Checks a block device and the devices below it. `device` is the device's folder in sysfs.
 fn of_device(device: &Path, depth: u8) -> Folder {
     let name = device.file_name().unwrap_or_default().to_string_lossy();
     let Some(depth) = depth.checked_sub(1) else {
@@ -133,7 +135,7 @@ mod tests {
     use super::*;
 
     /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition.
-    /// The first device is the one on which the folder `sysfs` appears to be stored.
+    /// The tree shows the first device as the device that holds the folder `sysfs` itself.
     fn write_tree(sysfs: &Path, devices: &str) {
         let path = |name: &str| match ["sd", "nvme"].iter().any(|disk| name.starts_with(disk)) {
             true => sysfs.join("devices/pci0/block").join(name),
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_encrypted_only_if_every_path_to_a_disk_is() {
+    fn a_folder_is_encrypted_only_if_all_underlying_disks_are_under_dm_crypt() {
         use Status::Encrypted;
         use Status::NotChecked;
         use Status::NotEncrypted;

@@ -1,8 +1,8 @@
 //! Points at which a test can pause the agent, in order to kill a process at that exact moment.
 //!
-//! They exist only with the feature `mutants`, in a process that is started with `REEVE_HOLD=FOLDER`. The file `at` in
-//! that folder names the moment (`create_roles forward before`). The agent writes the file `here` when it reaches that
-//! moment, and continues once `at` is gone.
+//! Failpoints work only with the feature `mutants`, in a process that is started with `REEVE_HOLD=FOLDER`. The test
+//! writes the moment, such as `create_roles forward before`, to the file `at` in that folder. When the agent reaches
+//! that moment, it writes the file `here` and pauses until `at` is removed.
 
 /// A moment around a step, or within one.
 #[derive(Clone, Copy, Debug)]
@@ -13,13 +13,13 @@ pub enum Failpoint {
     WrittenDown,
     /// PostgreSQL has the password, and no login has tested it yet.
     Set,
-    /// A backup is written and not committed, or a side database is loaded and not verified.
+    /// A backup is written but not yet committed, or a side database is loaded but not yet verified.
     Midway,
     /// A move's copy has caught up, and the tenant's clients are not paused yet.
     BeforeHold,
     /// A move's source is closed, and its last changes are not applied to the copy yet.
     Closed,
-    /// A move's copy is complete, and its step has not returned.
+    /// A move's copy is complete, but the move's step has not returned yet.
     BeforeReport,
     /// The step is done, and the journal does not have its outcome yet.
     After,

@@ -11,17 +11,18 @@ use reeve_proto::v1::GetAdmissionRequest;
 
 use crate::hba::access::{Allowlists, Blocked};
 
-/// The total for all attempts. The client gives up on an unresponsive node much sooner, and retries with more time.
+/// The timeout for all attempts together. The client abandons an attempt on an unresponsive node much sooner, and
+/// gives the next attempt more time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The registry's response to `GetAdmission`.
 #[derive(Clone, Debug, Default)]
 pub struct List {
     pub version: u64,
-    /// Every listed tenant has an entry.
+    /// The allowlist of every tenant in the response.
     pub allowlists: Allowlists,
     pub blocked: Blocked,
-    /// The tenants whose allowlist a step is changing. The step may still refuse the change.
+    /// The tenants whose allowlist is being changed by an operation's step. The step may still refuse the change.
     pub changing: BTreeSet<TenantId>,
 }
 

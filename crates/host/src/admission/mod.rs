@@ -1,4 +1,4 @@
-//! Fetches from the registry which tenants may connect, and makes PostgreSQL enforce it.
+//! Fetches the registry's list of the tenants that may connect, and makes PostgreSQL enforce that list.
 //!
 //! ```text
 //! SyncReplication's admission_version ─► differs? ─► GetAdmission ─► saved ─► pg_hba.conf ─► sessions ended
@@ -26,7 +26,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 
-/// A handle to the tasks. Cheap to clone.
+/// A handle to the tasks that fetch and enforce the admission list. Cheap to clone.
 #[derive(Clone)]
 pub struct Admission {
     offered: Arc<watch::Sender<Offer>>,
@@ -38,7 +38,8 @@ pub struct Admission {
 #[derive(Clone, Copy, Default)]
 struct Offer {
     version: u64,
-    /// The revision that the primary reports to confirm that version. 0: the registry waits for no confirmation.
+    /// The primary confirms that it enforces `version` by reporting this revision back to the registry. It is 0 if the
+    /// registry is not waiting for a confirmation.
     awaited_revision: u64,
 }
 
@@ -56,7 +57,8 @@ impl Applied {
 }
 
 impl Admission {
-    /// Starts the tasks. They fetch nothing before the first offer, so a registry without `GetAdmission` gets no call.
+    /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, so they never call a registry
+    /// that does not support `GetAdmission`.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));
@@ -67,13 +69,14 @@ impl Admission {
         Admission { offered: Arc::new(offered), applied, confirmed }
     }
 
-    /// Offers the version from a registry response.
-    /// Call it for every response, because only that retries a failed fetch.
+    /// Passes the admission version from a registry response to the tasks. Call this for every response, because a
+    /// failed fetch is retried only after the next call.
     pub fn offer(&self, version: u64, awaited_revision: u64) {
         self.offered.send_replace(Offer { version, awaited_revision });
     }
 
-    /// The last `awaited_revision` whose admission list PostgreSQL has enforced as the primary.
+    /// The last confirmed `awaited_revision`. A revision is confirmed once this instance is the primary and enforces
+    /// the revision's admission list.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
@@ -129,8 +132,8 @@ async fn follow(
     }
 }
 
-/// Whether this instance is the primary and uses the written HBA rules.
-/// A new connection proves that it does, because the postmaster handles a pending reload before it accepts one.
+/// Whether this instance is the primary and has loaded the HBA rules that the agent wrote. A successful new connection
+/// proves that the rules are loaded, because the postmaster handles a pending reload before it accepts a connection.
 async fn is_enforced(host: &Host) -> bool {
     if host.mode() != Mode::Primary || host.hba().retry_writes().is_err() {
         return false;
@@ -141,7 +144,8 @@ async fn is_enforced(host: &Host) -> bool {
 
 async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
     let mut list = list::fetch(api).await?;
-    // Keep a changing tenant's current rules until its step has succeeded: ending sessions cannot be undone.
+    // While a step is changing a tenant's allowlist, keep the tenant's current rules. The step may still refuse the
+    // change, and sessions that the new rules had ended could not be brought back.
     for id in list.changing {
         if let Some(kept) = host.hba().allowlist_of(&id) {
             list.allowlists.insert(id, kept);

@@ -1,8 +1,11 @@
 //! Ends sessions that would no longer be admitted.
 //!
-//! On a primary, it ends only the sessions of blocked tenants, because steps end the others. A standby runs no steps,
-//! so there it also ends a session whose address is no longer allowed, whose database was dropped or replaced, or
-//! whose login was retired or got a new password.
+//! On a primary, the sweeper ends only the sessions of blocked tenants. In all other cases, the step that makes a
+//! change also ends the affected sessions. A standby runs no steps, so there the sweeper also ends a session if:
+//!
+//! - its address is no longer allowed,
+//! - its database was dropped or replaced, or
+//! - its login was retired or got a new password.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +19,7 @@ use crate::handle::Host;
 use crate::hba::access::Blocked;
 use crate::mode::Mode;
 
-/// Network sessions of tenants' logins and of dropped roles, except the agent's probes.
+/// Lists the network sessions of tenant logins and of dropped roles, except the agent's probes.
 /// `$1` is the probes' `application_name`.
 const SESSIONS: &str = "SELECT a.pid, left(r.rolname, 14), host(a.client_addr), \
         CASE WHEN r.rolcanlogin AND a.datname = left(r.rolname, 14) THEN sha256(convert_to(r.rolpassword, 'UTF8')) END \

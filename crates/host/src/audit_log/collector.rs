@@ -1,7 +1,8 @@
 //! Reads PostgreSQL's log, and spools its audit records as hash-chained segments.
 //!
-//! Segments are written first. Then the state file, which holds both the head of the chain and the position in the
-//! log, is replaced. So after a crash, each line either has its records in the chain or is read again.
+//! The collector writes the segments first, and then replaces the state file. That file holds both the head of the
+//! chain and the position in the log. So after a crash, each line either has its records in the chain or is read
+//! again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,11 +28,11 @@ use crate::installation::settings::HostSettings;
 
 const STATE_FILE: &str = "state.json";
 const KEY_FILE: &str = "session-marks";
-/// How often the position is saved while no line yields a record. Such lines are cheap to read again after a crash.
+/// How often the position is saved while the lines produce no records. Such lines are cheap to reread after a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 const SEGMENT_BYTES: usize = 256 << 10;
 
-/// What `STATE_FILE` holds.
+/// The contents of `STATE_FILE`.
 #[derive(Clone, Serialize, Deserialize)]
 struct Saved {
     chain_id: String,
@@ -44,8 +45,8 @@ struct Saved {
     was_lost: bool,
 }
 
-/// Saves where reading begins, and loads the key for the agent's session marks.
-/// Call before PostgreSQL starts or the agent connects.
+/// Saves the log position at which reading begins, and loads the key with which the agent marks its own sessions. Call
+/// this before PostgreSQL starts and before the agent connects.
 pub(crate) fn prepare(settings: &HostSettings) {
     if let Some(folder) = &settings.audit_dir {
         let saved = Saved::open(folder, &settings.data_dir.join("log"));
@@ -114,7 +115,7 @@ impl Saved {
     }
 }
 
-/// The one reader of an instance's log.
+/// Reads an instance's log into the spool. Each instance has only one collector.
 pub struct Collector {
     member: String,
     folder: PathBuf,
@@ -128,7 +129,7 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// `None` for an instance without an audit folder.
+    /// Returns `None` if the instance has no audit folder.
     pub fn open(member: &str, installation: &Installation, auditing: &Auditing) -> Option<Collector> {
         let (settings, logs) = (installation.settings(), installation.own_log_folder());
         let bytes_max = settings.audit.max_spool_mb.saturating_mul(1 << 20);
@@ -211,13 +212,14 @@ impl Collector {
         if !is_full {
             let folder = logs();
             let read = next.cursor.advance(&folder, current);
-            // A rebuild of this member has moved the files meanwhile.
+            // A rebuild of this member moved the log files during the read. Discard the result and read again.
             if logs() != folder {
                 return Ok(true);
             }
             batch = read?;
         }
-        // Take the owners after reading the lines: a login's owner is known before its first line is written.
+        // The agent learns a login's owner before the login can appear in the log. So copying the owners after
+        // reading the lines gives an owner for every login in those lines.
         let (owners, reported) = {
             let shared = auditing.shared.lock();
             let mut owners = shared.owners.clone().unwrap_or_default();

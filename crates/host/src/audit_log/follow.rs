@@ -1,4 +1,4 @@
-//! Reads the new lines of PostgreSQL's log files, and notices files that were removed, cut or rewritten.
+//! Reads the new lines of PostgreSQL's log files, and notices files that were removed, truncated or rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,14 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::line::Line;
 use crate::installation::logs::is_log_name;
 
-/// How much one call reads. The last line is read to its end.
+/// How many bytes one call of `Cursor::advance` reads. The call exceeds this limit to finish its last line.
 const ROUND_BYTES: u64 = 2 << 20;
 pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes are kept of a line that exceeds `LINE_BYTES_MAX`.
 const START_BYTES: usize = 4_096;
 const TAIL_BYTES: u64 = 256;
 
-/// How far each file has been read. Each has its own position: if the clock is set back, a new file's name sorts early.
+/// How far each log file has been read. A single position for all files would not work: their names are timestamps, so
+/// after the clock is set back, a new file sorts before older files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor(BTreeMap<String, Position>);
 
@@ -37,7 +38,7 @@ struct Position {
 /// The result of one read.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The lines in order. An `Err` stands for lost lines, and holds the reason.
+    /// The lines in order. An `Err` marks a place where lines were lost, and holds the reason.
     pub lines: Vec<Result<Line, String>>,
     pub has_more: bool,
     bytes: u64,
@@ -144,7 +145,8 @@ fn next_line(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, u64, bool)> {
         length += read;
         let is_complete = bytes.ends_with(b"\n");
         if is_complete || read < LINE_BYTES_MAX {
-            // Discard the rest of an overlong line: it is a client's text, and could be mistaken for a log line.
+            // Return only the start of an overlong line. The rest is text from a client, and could be mistaken for a
+            // separate log line.
             return Ok((start.unwrap_or(bytes), length, is_complete));
         }
         start.get_or_insert_with(|| bytes[..START_BYTES].to_vec());

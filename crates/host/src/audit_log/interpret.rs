@@ -20,7 +20,7 @@ use super::{Owners, Problem, Record, Scope, probes, runs_files, settings, tenant
 use crate::installation::emergency_psql;
 use crate::members::standbys::STANDBY;
 
-/// How long a login's owner is kept after the login expires, since its last session may end a little later.
+/// How long a login's owner is remembered after the login expires. The login's last session may outlast the expiry.
 const OWNER_KEPT_MS: i64 = 3_600_000;
 /// A statement is recorded for at most this many of the tenants that it names.
 const TENANTS_MAX: usize = 8;
@@ -40,10 +40,10 @@ const SETTERS: [&str; 12] = [
     "ALTER ROUTINE",
 ];
 
-/// What must be remembered from one line to the next. It is saved with the position in the log.
+/// The state that carries over from one log line to the next. It is saved together with the position in the log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Interpreter {
-    /// When the agent began to read the log. It has not seen the logins of sessions that started earlier.
+    /// When the agent began to read the log. The agent has not seen the logins of sessions that started earlier.
     since_ms: i64,
     pub last_ms: i64,
     pub marks: marks::Seen,
@@ -62,16 +62,18 @@ struct Session {
     #[serde(default)]
     emergency_user: Option<String>,
     is_own: bool,
-    /// The session is from the agent's pool, so each script that it runs names its own operation.
+    /// The session is from the agent's pool and serves many operations, so each script states which operation it is
+    /// for.
     is_pooled: bool,
     operation: String,
-    /// Hashes of the statements that PostgreSQL logged last, without literals. They identify pgaudit's duplicates.
+    /// Hashes of the statements that PostgreSQL logged last, without their literals. They are used to skip pgaudit's
+    /// entries for the same statements.
     #[serde(default)]
     logged: HashSet<u64>,
     /// Hashes of the full texts that were logged. They are not saved, because a text may hold a password.
     #[serde(skip)]
     logged_texts: HashSet<u64>,
-    /// A hash of pgaudit's last entry, which it repeats for each subcommand.
+    /// A hash of pgaudit's last entry, used to skip repeats. pgaudit logs the same entry again for each subcommand.
     #[serde(skip)]
     last_entry: u64,
 }
@@ -124,7 +126,7 @@ impl Interpreter {
             Some(why) => {
                 let unknown = Session::default();
                 let session = self.sessions.get(&line.session_id).unwrap_or(&unknown);
-                // Before it has logged in, a client may claim any name.
+                // Do not attribute the gap to a client that is still logging in, because it may claim any name.
                 found.push_counted(match line.is_logging_in() {
                     true => Problem::LogLost.record(why),
                     false => Problem::LogLost.record_from(self.base(line, session), why.clone()),
@@ -195,7 +197,8 @@ impl Interpreter {
             Event::Authenticated(os_user) => session.os_user = printable(os_user.unwrap_or_default()),
             Event::Authorized(application_name) => {
                 self.log_in(line, application_name, session, found);
-                // Read the catalog's names now, before this person can drop any of the objects.
+                // Read the object names from the catalog now, before this person can drop objects. Records show only
+                // names that are known from a catalog.
                 if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
                     redactor.refresh(&line.dbname, true);
                 }
@@ -301,7 +304,7 @@ impl Interpreter {
         }
     }
 
-    /// Reads from an agent's script which operation it belongs to, and which roles it enables for that operation.
+    /// Notes the operation that one of the agent's scripts belongs to, and the roles that the script enables for it.
     fn note_script(&mut self, text: &str, statements: &[Statement], session: &mut Session) {
         if session.is_pooled {
             session.operation = marks::operation_of(text).unwrap_or_default();
@@ -321,7 +324,8 @@ impl Interpreter {
     }
 
     fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
-        // pgaudit logs the statement without the ambiguous name, so its entry must not be skipped as a repeat.
+        // PostgreSQL's line is ambiguous because it includes the prepared statement's name. pgaudit logs the
+        // statement without that name. Clear the hashes, so that pgaudit's entry is not skipped as a duplicate.
         session.logged.clear();
         session.logged_texts.clear();
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
@@ -330,7 +334,7 @@ impl Interpreter {
         record_all(&self.base(line, session), session, "", &[statement], found);
     }
 
-    /// What all records of an authenticated session have in common.
+    /// The fields that all records of an authenticated session have in common.
     fn base(&self, line: &Line, session: &Session) -> Record {
         let tenant = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
         let login = Ident::parse_login(&line.user).and_then(|_| line.user.get(17..));
@@ -359,8 +363,8 @@ impl Interpreter {
     }
 }
 
-/// Records a failed authentication. The client chose the user and database names,
-/// and either may be a mistyped password.
+/// Records a failed authentication. Unfamiliar user and database names are hidden, because the client may have typed a
+/// password in their place.
 fn refuse_unauthenticated(line: &Line, found: &mut Found) {
     if probes::is_probe(&line.remote_host, line.remote_port, line.time_ms) {
         return;
@@ -393,7 +397,8 @@ fn refuse_unauthenticated(line: &Line, found: &mut Found) {
 
 fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
     let mut statements = redactor.statements(&line.dbname, &line.statement, false, false);
-    // With several statements, the log does not show which one failed, and each already has a record.
+    // If the query has several statements, record no text. The log does not show which statement failed, and each
+    // statement already has a record.
     let statement = statements.pop().filter(|_| statements.is_empty());
     let action = match &statement {
         _ if line.is_logging_in() => "LOGIN",
@@ -408,7 +413,7 @@ fn failure(base: Record, line: &Line, redactor: &mut Redactor<'_>) -> Record {
     }
 }
 
-/// A read or a write of an audited table.
+/// Builds the record of a read or a write of an audited table.
 fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Record {
     let statements =
         redactor.statements(&base.database, &entry.text, !entry.text.ends_with("<REDACTED>"), true);
@@ -423,7 +428,7 @@ fn access(base: Record, entry: &PgauditEntry, redactor: &mut Redactor<'_>) -> Re
     }
 }
 
-/// Records what pgaudit logged, except what PostgreSQL has just logged itself.
+/// Records the statements of a pgaudit entry, except those that PostgreSQL has just logged itself.
 fn record_nested(
     base: Record,
     entry: &PgauditEntry,
@@ -436,14 +441,14 @@ fn record_nested(
     {
         return;
     }
-    // pgaudit cuts a text after the word "password".
+    // pgaudit truncates a statement after the word "password", so the text may not be valid SQL.
     let is_valid = !text.ends_with("<REDACTED>");
     let mut statements = match session.is_own {
         true => sql::statements(text, is_valid, &|_| true),
-        // A migration's block may have built this text from rows.
+        // Redact even a migration's text, because a DO block may have built the text from the tenant's rows.
         false => redactor.statements(&base.database, text, is_valid, runs_files(&base.role)),
     };
-    // Some versions repeat a whole script for each of its statements.
+    // Some versions of pgaudit log the entire script again for each statement in it.
     if statements.len() > 1 {
         session.logged_texts.insert(hash(text));
     }
@@ -475,7 +480,8 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
         if statement.is_ambiguous {
             record.detail = "the logged text is ambiguous; its ambiguous parts are left out".to_owned();
         }
-        // Ignore tenant names in a tenant role's statement, or it could add records to another tenant's audit log.
+        // If a tenant's role ran the statement, ignore the tenants that it names. Otherwise one tenant could add
+        // records to another tenant's audit log.
         let mut tenants: BTreeSet<TenantId> = TenantId::parse(&base.tenant_id).into_iter().collect();
         if !is_tenants && *kind != Kind::Statement {
             let named = statement.words.iter().filter_map(|word| tenant_of(word));
@@ -485,7 +491,7 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
         let scopes = scopes(base, session, statement, &tenants);
         found.changed.extend(scopes.into_iter().map(|scope| (scope, at_ms)));
 
-        // PostgreSQL refuses these settings to a tenant's role.
+        // Skip tenants' roles, because PostgreSQL does not let them change these settings.
         let setting = changed_setting(statement, text).filter(|_| !is_tenants && !session.is_own);
         let tampering = setting.map(|name| {
             let detail = format!("a statement of {} changes {name}", base.role);
@@ -509,7 +515,8 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
     }
 }
 
-/// What a statement may have changed, for the comparison of catalogs.
+/// The scopes that a statement may have changed. `audit_watch` uses them to tell logged catalog changes from unlogged
+/// ones.
 fn scopes(
     base: &Record,
     session: &Session,

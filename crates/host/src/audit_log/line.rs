@@ -1,12 +1,13 @@
 //! Parses a line of PostgreSQL's JSON log, and classifies it by the C function that wrote it.
 //!
-//! `RAISE` can choose a line's message, severity and SQLSTATE. It cannot choose the function, the session or the role.
+//! With `RAISE`, a client can forge a line's message, severity and SQLSTATE. It cannot forge the C function, the
+//! session or the role.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 
-/// PostgreSQL's source files that pass on errors from a function's own code or from another server.
+/// Name prefixes of the PostgreSQL source files that relay errors from a user's function or from another server.
 const RELAYS: [&str; 9] =
     ["pl_", "plperl", "plpy_", "pltcl", "plv8", "SPI.", "Util.", "dblink.", "connection."];
 /// Keywords that begin a statement whose command tag is another word: `TABLE t` has the tag `SELECT`.
@@ -34,14 +35,14 @@ pub(crate) struct Line {
     pub detail: String,
     pub hint: String,
     pub context: String,
-    /// The value that the session had set when it wrote this line.
+    /// The session's `application_name` at the time of this line.
     application_name: String,
-    /// The statement that failed, for roles that log it.
+    /// The statement that failed. It is present only for roles whose failed statements are logged.
     pub statement: String,
     func_name: String,
     file_name: String,
     backend_type: String,
-    /// Set if only the fields before the message could be read. Holds the reason.
+    /// If only the fields before the message could be read, the reason why the rest was lost.
     #[serde(skip)]
     pub lost: Option<String>,
 }
@@ -49,7 +50,7 @@ pub(crate) struct Line {
 pub(super) enum Event<'a> {
     /// The client has authenticated. With peer authentication, this holds its OS user.
     Authenticated(Option<&'a str>),
-    /// The login is complete, with this `application_name` and whatever follows it.
+    /// The login is complete. This holds the `application_name` and the rest of the message after it.
     Authorized(&'a str),
     Statement(&'a str),
     /// A prepared statement whose text cannot be separated from the name that the client gave it.
@@ -61,7 +62,7 @@ pub(super) enum Event<'a> {
     Refused,
     /// A statement failed before it ran, and so was not logged.
     Failed,
-    /// From `RAISE LOG`.
+    /// `RAISE LOG` wrote the line.
     Raised,
     /// The server has started, so all earlier sessions have ended.
     Started,
@@ -73,7 +74,7 @@ pub(super) enum Event<'a> {
 pub(super) struct PgauditEntry {
     /// The entry is for an access to an audited table, and not for DDL.
     pub is_access: bool,
-    /// Such as "SELECT".
+    /// The command tag, such as "SELECT".
     pub command: String,
     pub statement_id: String,
     pub object: String,
@@ -89,7 +90,7 @@ impl Line {
         Some(line)
     }
 
-    /// Parses only the fields before the message, which identify the session. For a damaged or overlong line.
+    /// Parses the start of a damaged or overlong line: the fields before the message, which identify the session.
     pub(crate) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
         let end = memchr::memmem::find(bytes, b",\"message\":")?;
         let mut line = Line::parse(&[&bytes[..end], b"}".as_slice()].concat())?;
@@ -161,7 +162,7 @@ impl Line {
                     text,
                 })
             }
-            // Several objects are listed in the detail.
+            // PostgreSQL names a single dropped object in the message, and lists several in the detail.
             ("dependency.c", "reportDependentObjects") => {
                 let list = if self.detail.is_empty() { message } else { &self.detail };
                 Event::Cascade(list.split("drop cascades to ").skip(1).map(str::trim_end).collect())
@@ -181,8 +182,9 @@ impl Line {
         })
     }
 
-    /// Extracts the statement from "NAME: STATEMENT". The client chooses the name, which may contain ": " too. So the
-    /// result is ambiguous unless exactly one ": " is followed by text that fits the server's command tag.
+    /// Extracts the statement from "NAME: STATEMENT". The client chooses the name, and the name may contain ": " too.
+    /// So this looks for a ": " that is followed by text matching the server's command tag. If there is not exactly
+    /// one such place, the result is `Event::Ambiguous`.
     fn executed<'a>(&self, text: &'a str) -> Event<'a> {
         let tag = self.ps.split(' ').next().unwrap_or_default();
         let fits = |rest: &&str| {

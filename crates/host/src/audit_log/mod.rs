@@ -4,9 +4,9 @@
 //! jsonlog ─► follow ─► line ─► interpret (sql, command, names) ─┬─► collector ─► spool ─► sync ─► the registry's leader
 //! settings and catalogs ─► audit_watch ─────────────────────────┘
 //! ```
-//! PostgreSQL's own logging is always on. pgaudit, where it is loaded, adds the DDL that runs inside functions and DO
-//! blocks, and accesses to audited tables. `marks` distinguishes the agent's sessions from those of a person who uses
-//! the same role.
+//! PostgreSQL's own logging is always on. If pgaudit is loaded, it also logs reads and writes of audited tables, and
+//! the DDL that runs inside functions and DO blocks. The module `marks` distinguishes the agent's sessions from those
+//! of a person who uses the same role.
 
 pub mod collector;
 mod follow;
@@ -61,7 +61,7 @@ impl Problem {
         }
     }
 
-    /// A record of this problem that concerns the server and no single tenant.
+    /// Builds a record of this problem. The record concerns the whole server, not a particular tenant.
     pub(crate) fn record(self, detail: impl Into<String>) -> Record {
         let base = Record {
             time: Some(time::from_micros(now_ms() * 1_000)),
@@ -80,7 +80,7 @@ impl Problem {
     }
 }
 
-/// What a logged statement may have changed.
+/// A set of objects that a logged statement may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Scope {
     /// The objects inside this database.
@@ -96,7 +96,7 @@ pub(crate) enum Scope {
 /// The owner and the expiry of each personal login, by its role.
 pub type Owners = BTreeMap<String, (String, Stamp)>;
 
-/// What the tasks of one instance share.
+/// The state that the audit log tasks of one instance share.
 #[derive(Default)]
 pub struct Auditing {
     /// Whether postgresql.conf loads pgaudit.
@@ -109,15 +109,15 @@ pub struct Auditing {
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Records that did not come from the log, until they are spooled.
+    /// Records that did not come from the log and are waiting to be spooled.
     pub(crate) reported: Vec<Record>,
     /// The latest detail and time of each kind of problem.
     pub(crate) problems: BTreeMap<String, (String, i64)>,
     /// Owners of personal logins that the collector has not saved yet. `None` until the registry has listed them.
     pub(crate) owners: Option<Owners>,
-    /// The requester of each operation, by operation id, until the collector has saved it.
+    /// The requesters of operations that the collector has not saved yet, by operation id.
     pub(crate) requesters: Owners,
-    /// When a logged statement last concerned each scope.
+    /// For each scope, the time of the last logged statement that may have changed it.
     pub(crate) changed: HashMap<Scope, i64>,
     /// The time of the last line that was read.
     pub(crate) read_until_ms: i64,
@@ -131,7 +131,8 @@ impl Auditing {
         self.shared.lock().owners.is_some()
     }
 
-    /// Adds to the unsaved owners. It replaces none, because a login may be created and expire between two rounds.
+    /// Adds to the unsaved owners instead of replacing them. A login may be created and expire between two rounds of
+    /// the collector, and its owner must still be saved.
     pub fn add_owners(&self, owners: Owners) {
         self.shared.lock().owners.get_or_insert_default().extend(owners);
     }
@@ -153,11 +154,12 @@ impl Auditing {
         self.shared.lock().reported.push(record);
     }
 
-    /// Reports the problem or the emergency access that a record describes, if it describes one.
+    /// If the record describes a problem or an emergency access, reports that to the registry.
     fn note(&self, record: &Record) {
         if record.action == EMERGENCY_ACCESS && record.kind == "login" {
             warn!(person = record.person, database = record.database, "a person opened psql as superuser");
-            // The reason may name a tenant, so it appears only in the record and not in this report.
+            // The reason that the person gave may name a tenant, so it appears only in the record and not in this
+            // report.
             self.renew(EMERGENCY_ACCESS, &format!("the latest use was by {}", record.person));
         }
         if matches!(record.kind.as_str(), "tampering" | "gap") {
@@ -184,7 +186,7 @@ impl Auditing {
     }
 }
 
-/// The tenant that a role or a database belongs to, by its name.
+/// Derives from the name of a role or a database which tenant it belongs to.
 pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
     let (id, suffix) = name.split_at_checked(14)?;
     let is_whole = suffix.is_empty() || suffix.starts_with('_');

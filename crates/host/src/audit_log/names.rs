@@ -1,6 +1,8 @@
-//! Collects the names that a record may show unredacted: those that are or were in a catalog of this server.
+//! Collects the names that a record may show unredacted. These are the names that are or were in this server's
+//! catalogs.
 //!
-//! The log is read after its statements have run, so a name that was dropped meanwhile must be known from before.
+//! The agent reads the log after the statements have run. By then an object may have been dropped, so the agent
+//! remembers the names that it saw earlier.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -14,13 +16,14 @@ use tracing::debug;
 use super::line::{Event, Line};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum interval between catalog reads for applications' statements. Their aliases are never in the catalog, so
-/// each statement would otherwise cause a read.
+/// The minimum interval between the catalog reads that applications' statements cause. An unknown name causes a read,
+/// and the aliases in a query are never in the catalog. Without this limit, every statement would cause a read.
 const READ_EVERY: Duration = Duration::from_secs(60);
-/// After one of these keywords, a statement's success no longer proves that its words name real objects.
+/// If DDL succeeds, its words name real objects, but only up to the first of these keywords. `DROP TABLE IF EXISTS x`,
+/// for example, succeeds even if there is no `x`.
 const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
 
-/// Learns the names in DDL that succeeded, because the catalog may not show those names when it is read.
+/// Learns the names from DDL that succeeded, because the catalog may not have those names when the agent reads it.
 ///
 /// DDL has succeeded if its session continued without an error. It has also succeeded if pgaudit logged it, because
 /// pgaudit logs only after execution.
@@ -60,7 +63,7 @@ pub(super) fn learn_from<'a>(names: &Names, lines: impl Iterator<Item = &'a Line
 
 /// A session's last query, which is not known to have succeeded yet.
 struct Unproven<'a> {
-    /// Its text, if that is one statement.
+    /// The query's text, if the query is a single statement.
     single: Option<&'a str>,
     words: Vec<String>,
     has_ended: bool,
@@ -72,7 +75,7 @@ fn proven_words(statement: Statement) -> impl Iterator<Item = String> {
     words.take_while(move |word| is_ddl && !ENDS_PROOF.contains(&word.as_str()))
 }
 
-/// Reads a database's names, or none if PostgreSQL does not answer. Blocks.
+/// Reads the names in a database's catalog. Returns an empty list if PostgreSQL does not answer. Blocks the thread.
 pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
     let (server, name) = (server.clone(), database.to_owned());
     let read = async move {
@@ -99,7 +102,8 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
 pub(super) struct Redactor<'a> {
     names: &'a Names,
     read_catalog: &'a dyn Fn(&str) -> Vec<String>,
-    /// The databases whose catalog was read in this round, and so after all of the round's lines were written.
+    /// The databases whose catalog was read in this round. All of the round's lines were written before that read, so
+    /// a second read would not help.
     fresh: HashSet<String>,
 }
 
@@ -108,7 +112,8 @@ impl<'a> Redactor<'a> {
         Redactor { names, read_catalog, fresh: HashSet::new() }
     }
 
-    /// For the agent's scripts, migration files and dumps. Their identifiers are not tenants' data, so they are kept.
+    /// Splits one of the agent's scripts, a migration file or a dump into statements. The identifiers in such texts
+    /// are not tenant data, so they are not redacted.
     pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
         let statements = sql::statements(text, true, &|_| true);
         let changes = statements.iter().filter(|one| one.command.kind != Kind::Statement);
@@ -116,8 +121,8 @@ impl<'a> Redactor<'a> {
         statements
     }
 
-    /// Splits and redacts a text. `is_frequent`: unknown names are expected,
-    /// so the catalog is reread only occasionally.
+    /// Splits a text into statements, and redacts them. An unknown name causes the catalog to be read again. Set
+    /// `is_frequent` if unknown names are expected, to allow only one such read per `READ_EVERY`.
     pub(super) fn statements(
         &mut self,
         database: &str,
@@ -173,8 +178,8 @@ mod tests {
             major: 18,
             programs: Programs { bin_dir: Default::default(), run_as: None },
         };
-        // The panic needs a moment at which the runtime has stopped its timers but not its
-        // sockets. Most rounds miss it.
+        // The panic can happen only in the short time when the runtime has stopped its timers but not yet its
+        // sockets. Most iterations miss that window, so the test repeats many times.
         for _ in 0..500 {
             let (connector, (send, read)) = (connector.clone(), mpsc::channel());
             let runtime = tokio::runtime::Runtime::new().unwrap();

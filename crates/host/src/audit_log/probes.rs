@@ -10,8 +10,8 @@ use super::now_ms;
 const PROBES_MAX: usize = 16_384;
 const PROBE_MS: i64 = 6_000;
 
-/// The source address and time of each recent probe. A refused probe can be recognized only by these, because
-/// PostgreSQL logs no `application_name` for it.
+/// The source address and time of each recent probe. PostgreSQL logs no `application_name` for a refused connection,
+/// so the address and time are the only way to recognize a refused probe.
 static PROBES: Mutex<VecDeque<(SocketAddr, i64)>> = Mutex::new(VecDeque::new());
 
 /// Notes that the agent probes the HBA rules from this address.

@@ -13,7 +13,8 @@ use crate::installation::{has_library, quote_setting};
 pub(crate) const PRELOADED: &str = "shared_preload_libraries";
 const PGAUDIT: &str = "pgaudit";
 
-/// Written to postgresql.conf. Any other value is reported.
+/// The settings that the agent writes to postgresql.conf. If one of them has another value, the agent reports a
+/// problem.
 pub(crate) const WANTED: [(&str, &str); 18] = [
     ("logging_collector", "on"),
     ("log_destination", "jsonlog"),
@@ -22,15 +23,15 @@ pub(crate) const WANTED: [(&str, &str); 18] = [
     ("log_file_mode", "0600"),
     ("log_timezone", "UTC"),
     ("lc_messages", "C"),
-    // Each line then names the function that wrote it, which no client can choose.
+    // With this value, each line names the C function that wrote it. No client can forge that name.
     ("log_error_verbosity", "verbose"),
-    // A notice lists what CASCADE drops.
+    // PostgreSQL lists the objects that CASCADE drops in a notice.
     ("log_min_messages", "notice"),
     ("log_connections", "on"),
     ("log_disconnections", "on"),
     ("log_statement", "ddl"),
     ("log_min_error_statement", "panic"),
-    // Each line then has the tag of the running command.
+    // With this value, each line has the tag of the running command.
     ("update_process_title", "on"),
     ("pgaudit.log", "ddl,role"),
     ("pgaudit.role", AUDIT_ROLE),
@@ -44,7 +45,7 @@ pub(crate) fn conf() -> String {
     lines.concat()
 }
 
-/// A value of `shared_preload_libraries` without pgaudit.
+/// Removes pgaudit from a value of `shared_preload_libraries`.
 pub(crate) fn other_libraries(libraries: &str) -> String {
     let others = libraries.split(',').map(str::trim);
     let others: Vec<&str> = others.filter(|name| !["", PGAUDIT].contains(name)).collect();

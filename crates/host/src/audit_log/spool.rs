@@ -11,7 +11,7 @@ use reeve_proto::v1::AuditSegment;
 
 use crate::disk;
 
-/// What a small file takes on disk.
+/// The disk space that even a small file takes.
 const BLOCK_BYTES: u64 = 4_096;
 
 /// The segments in a folder, one file each. Cheap to clone.
@@ -23,7 +23,8 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Opens the spool. Segments after `committed` are left from a crash: they were never sent, and are written again.
+    /// Opens the spool, and ignores segments after the sequence number `committed`. A crash left those segments
+    /// behind. They were never sent, and the collector will write them again.
     pub fn open(folder: &Path, committed: u64) -> Spool {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let sizes = entries.filter_map(|entry| {
@@ -34,7 +35,7 @@ impl Spool {
         Spool { folder: folder.to_owned(), sizes: Arc::new(Mutex::new(sizes.collect())) }
     }
 
-    /// Writes a segment's file, and returns its size. It is not sent before `commit`.
+    /// Writes a segment's file, and returns its size. The segment is not sent until `commit` is called.
     pub fn write(&self, sequence: u64, segment: &AuditSegment) -> io::Result<u64> {
         let bytes = segment.encode_to_vec();
         disk::write_durably(&self.path(sequence), &bytes)?;
@@ -45,12 +46,12 @@ impl Spool {
         self.sizes.lock().extend(sizes);
     }
 
-    /// The oldest sequences, at most `count`.
+    /// The sequence numbers of up to `count` of the oldest segments.
     pub fn oldest(&self, count: usize) -> Vec<u64> {
         self.sizes.lock().keys().take(count).copied().collect()
     }
 
-    /// The newest sequences, newest first, at most `count`.
+    /// The sequence numbers of up to `count` of the newest segments, newest first.
     pub fn latest(&self, count: usize) -> Vec<u64> {
         self.sizes.lock().keys().rev().take(count).copied().collect()
     }
@@ -74,7 +75,8 @@ impl Spool {
         Ok(bytes.and_then(|bytes| AuditSegment::decode(bytes.as_slice()).ok()))
     }
 
-    /// Removes a segment. If its file cannot be deleted, it is sent again after the next start, which does no harm.
+    /// Removes a segment. If the file cannot be deleted, the agent sends the segment again after its next start. That
+    /// is harmless.
     pub fn remove(&self, sequence: u64) {
         self.sizes.lock().remove(&sequence);
         let _ = fs::remove_file(self.path(sequence));

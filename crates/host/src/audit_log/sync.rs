@@ -1,4 +1,4 @@
-//! Signs spooled segments, sends them to the registry, and deletes those that it has stored.
+//! Signs spooled segments, sends them to the registry, and deletes them once the registry has stored them.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_MAX: usize = 64;
 /// A request takes no more segments once it has reached this size.
 const REQUEST_BYTES: usize = 256 << 10;
-/// Keeps a request below the registry's default limit of 1 MiB.
+/// The size limit for a request's `newest_segments`. It keeps the request below the registry's default limit of 1 MiB.
 const NEWEST_BYTES: usize = 384 << 10;
 
 /// Runs as long as the agent does.
@@ -65,7 +65,7 @@ pub async fn run(auditing: Arc<Auditing>, spool: Spool, api: Api, credentials: C
     }
 }
 
-/// The next request, and the sequences of its segments.
+/// The next request, and the sequence numbers of its segments.
 pub(super) fn request(
     auditing: &Auditing,
     spool: &Spool,
@@ -85,8 +85,8 @@ pub(super) fn request(
     (request, sent)
 }
 
-/// The newest segments, oldest first. While the registry cannot store a backlog, these are sent ahead of it, so that
-/// searches still show recent records.
+/// Returns the newest segments, in ascending order. While the registry cannot store the backlog of older segments, the
+/// agent also sends these newest segments, so that searches still show recent records.
 pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec<AuditSegment> {
     let signed = |sequence: u64| {
         let mut segment = spool.read(sequence).ok()??;
@@ -124,7 +124,7 @@ fn add_segments(
                 request.segments.push(segment);
                 sent.push(sequence);
             }
-            // Drop a damaged segment: the registry would always refuse it, which would block all later ones.
+            // Drop a damaged segment. The registry would always refuse it, and all later segments would be stuck.
             _ => {
                 let detail = format!("segment {sequence} is missing from the spool, or damaged");
                 auditing.report(Problem::LogLost.record(detail));

@@ -33,7 +33,7 @@ fn credentials(agent: &str) -> Credentials {
     Credentials::from_pem(&issued.chain_pem, &key.key_pem, &root.cert_pem).unwrap()
 }
 
-/// An agent's folders, and a registry that checks what it is sent.
+/// Simulates one member: its agent's folders and collector, and a registry that verifies the segments it receives.
 struct Member {
     dir: TempDir,
     auditing: Auditing,
@@ -87,7 +87,7 @@ impl Member {
         file.write_all(bytes).unwrap();
     }
 
-    /// `source` is "file:function".
+    /// Builds the session's next log line. `source` is the C code that wrote the line, as "file:function".
     fn line(&mut self, session: &mut Session, source: &str, message: &str, more: Value) -> String {
         self.time_ms += 1;
         session.line_num += 1;
@@ -203,7 +203,7 @@ fn each_line_is_recorded_once_across_partial_writes_rotation_and_crashes() {
 }
 
 #[test]
-fn a_restart_between_a_statement_and_pgaudits_line_for_it_records_it_once() {
+fn a_statement_is_recorded_once_if_the_agent_restarts_before_its_pgaudit_line() {
     let mut member = Member::new();
     let mut app = member.log_in(APP, "x");
     member.run(&mut app, "DROP TABLE a");
@@ -355,7 +355,7 @@ fn a_session_mark_is_accepted_once_and_only_for_its_own_operation() {
 }
 
 #[test]
-fn the_name_of_a_prepared_statement_cannot_pass_for_its_text() {
+fn the_name_of_a_prepared_statement_is_never_mistaken_for_its_text() {
     let mut member = Member::new();
     let owner = ("person/lan".to_owned(), Stamp(u64::MAX));
     member.auditing.add_owners([(PERSON.to_owned(), owner)].into());

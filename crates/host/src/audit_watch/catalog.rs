@@ -1,7 +1,7 @@
 //! Compares the catalogs with their earlier state, and reports changes that no logged statement explains.
 //!
-//! This still detects changes when a superuser turns logging off. Each round compares all roles and databases, and
-//! the objects inside a few databases, in round-robin order.
+//! This detects changes even if a superuser turns logging off. Each round compares all roles and databases. It also
+//! compares the objects inside a few of the databases, which are chosen in round-robin order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::round_robin::RoundRobin;
 
 const SHARED: &str = include_str!("catalog_shared.sql");
 const INSIDE: &str = include_str!("catalog_inside.sql");
-/// The start of the oldest open transaction or running statement in this database, or in any if `$1` is true.
+/// The start time of the oldest open transaction or running statement in this database. If `$1` is true, the query
+/// covers all databases.
 const OLDEST_WORK: &str = "SELECT floor(extract(epoch FROM least(now(), min(least(xact_start, query_start)))) * 1000)::int8 \
     FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND usename <> 'ctl_dump' \
         AND ($1 OR datname = current_database())";
@@ -30,7 +31,7 @@ const NOW: &str = "SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::i
 
 const DATABASES_PER_ROUND: usize = 16;
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most changes that one round records. One is enough to raise the alert.
+/// The maximum number of changes that a round records. A single change is enough to raise the alert.
 const CHANGES_MAX: usize = 100;
 /// If the log has no new line for this long after a comparison, stop waiting for a statement that explains a change.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -46,7 +47,7 @@ struct Snapshot<T> {
     since_ms: i64,
 }
 
-/// A change whose statement may still be in the unread part of the log.
+/// A change in a catalog. The statement that made the change may still be in the unread part of the log.
 struct Difference {
     object: String,
     tenant: Option<TenantId>,
@@ -62,7 +63,7 @@ pub(super) struct Comparison {
     turns: RoundRobin,
     differences: Vec<Difference>,
     /// When `differences` were found, by PostgreSQL's clock and by the agent's.
-    /// They are not reported before the log has been read up to that time.
+    /// The differences are not reported until the log has been read up to that time.
     until: Option<(i64, Instant)>,
 }
 
@@ -143,8 +144,8 @@ impl Comparison {
         if self.inside.get(tenant).is_none_or(|before| before.state != state) {
             host.auditing().names.add(catalog_names(&mut session).await?);
         }
-        // Skip a database that a restore replaced, which changes its OID. Also skip one on which a step ran: without
-        // pgaudit, the DDL inside a migration's DO blocks is not logged.
+        // Skip the database if its OID changed, which means that a restore replaced it. Also skip it if a step ran on
+        // it, because without pgaudit the DDL inside a migration's DO blocks is not logged.
         if let Some(before) = self.inside.get(tenant)
             && before.state.0 == state.0
             && before.state.1 != state.1

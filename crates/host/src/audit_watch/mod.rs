@@ -24,21 +24,21 @@ use crate::mode::Mode;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many findings one record names.
+/// The maximum number of findings that one record lists.
 const NAMED_MAX: usize = 5;
 
-/// The last line for each setting in postgresql.conf and in the file of `ALTER SYSTEM`.
+/// Reads the last line for each setting from postgresql.conf and from the file that `ALTER SYSTEM` writes.
 const IN_FILES: &str = "SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, '') FROM pg_file_settings \
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
-/// Logging settings on roles and databases. Skips those that Reeve sets: `$1` and `$2` on a role, and an empty
-/// `pgaudit.role` on the temporary role that loads a tenant's data.
+/// Lists the logging settings that are set on roles and databases. It skips the settings that Reeve itself makes: `$1`
+/// and `$2` on any role, and an empty `pgaudit.role` on the temporary role that loads a tenant's data.
 const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
         coalesce('role ' || r.rolname, 'database ' || d.datname, 'every role') \
     FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, \
         unnest(s.setconfig) v \
     WHERE v ~* '^(log|lc_messages|pgaudit|update_process_title)' AND NOT (s.setdatabase = 0 AND s.setrole <> 0 AND v IN ($1, $2)) \
         AND NOT (v = 'pgaudit.role=' AND coalesce(r.rolname ~ '^t_[0-9a-f]{12}_new_[0-9a-f]{16}$', false))";
-/// The roles whose every statement is logged, and whether they have the settings for that.
+/// Lists the roles for which every statement must be logged, and whether each role has the necessary settings.
 const ROLES: &str = "SELECT r.rolname::text, coalesce($1 = ANY (s.setconfig) AND (r.rolname !~ '^t_' OR $2 = ANY (s.setconfig)), false) \
     FROM pg_authid r LEFT JOIN pg_db_role_setting s ON s.setrole = r.oid AND s.setdatabase = 0 \
     WHERE r.rolcanlogin AND (r.rolsuper AND r.rolname !~ '^t_' OR r.rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$')";
@@ -47,7 +47,7 @@ const HAS_AUDITED_TABLES: &str = "SELECT EXISTS (SELECT FROM pg_shdepend WHERE r
 /// Work that waits for a tenant's lock.
 pub type Work<'a> = BoxFuture<'a, Result<(), Error>>;
 
-/// Lets the catalog comparison coordinate with the step executor, whose changes are expected.
+/// Lets the catalog comparison coordinate with the step executor, so that it does not report changes made by steps.
 pub trait TenantLocks: Send + Sync {
     /// Tenants on which a step ran at any time after `since`.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
@@ -56,14 +56,14 @@ pub trait TenantLocks: Send + Sync {
     fn while_no_step_runs<'a>(&'a self, tenant: &'a TenantId, work: Work<'a>) -> Work<'a>;
 }
 
-/// Detects changed logging settings and catalog changes that are missing from the log.
+/// Detects changes to the logging settings. Also detects catalog changes that are missing from the log.
 pub struct Watcher {
     host: Host,
     locks: Arc<dyn TenantLocks>,
     comparison: Comparison,
-    /// What the last check found wrong.
+    /// The problems that the last check found.
     wrong: BTreeSet<String>,
-    /// The roles that had their settings at the last check.
+    /// The roles that had the settings for statement logging at the last check.
     logged_roles: BTreeSet<String>,
 }
 
@@ -92,14 +92,15 @@ impl Watcher {
             }
             self.report_unlogged_changes();
             if timeout(CHECK_EVERY.min(compare_every), mode.changed()).await.is_ok() {
-                // Start afresh after a change of mode: another primary's statements are only in that member's log.
+                // Start afresh after a change of mode. Another member may have been the primary meanwhile, and the
+                // statements that ran there are not in this member's log.
                 (compared, self.logged_roles) = (None, BTreeSet::new());
                 self.comparison.forget_snapshots();
             }
         }
     }
 
-    /// Compares the catalogs with what they were at the last call.
+    /// Compares the catalogs with their state at the previous call.
     pub async fn compare_catalogs(&mut self) -> Result<(), Error> {
         let mode = self.host.watch_mode();
         let result = self.comparison.compare(&self.host, &*self.locks).await;
@@ -109,7 +110,8 @@ impl Watcher {
         result
     }
 
-    /// Reports the differences that the log, as far as it is read, does not explain. Returns how many still wait.
+    /// Reports the catalog differences that the log does not explain. Returns the number of differences that must wait
+    /// until more of the log is read.
     pub fn report_unlogged_changes(&mut self) -> usize {
         self.comparison.report(self.host.auditing())
     }

@@ -7,14 +7,14 @@ use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, STANZA};
 
 use crate::installation::Installation;
 
-/// PostgreSQL archives its WAL while either file exists. There are two, so that losing one discards no WAL.
-/// Each holds the repository's name.
+/// The files that switch archiving on: PostgreSQL archives its WAL while either file exists. There are two files, so
+/// that no WAL is discarded if one file is lost. Each file holds the repository's name.
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
-/// Holds the repository's path on one line, and is empty for a bucket.
+/// The file that holds the repository's path, on one line. It is empty if the repository is a bucket.
 pub(crate) const REPOSITORY_FILE: &str = "repository";
-/// The repository path that pgBackRest gets for a folder repository. The command first changes into the real folder,
-/// which fails if its disk is not mounted. Given the real path, pgBackRest would create a new repository in the empty
-/// mount point, and report success.
+/// The path that pgBackRest is given if the repository is a folder. The archive command first runs `cd` into the real
+/// folder, and that fails if the folder's disk is not mounted. If pgBackRest were given the real path instead, it
+/// would create a new repository in the empty mount point, and report success.
 pub(crate) const WORKING_FOLDER: &str = "/proc/self/cwd";
 
 /// The folder that holds this server's pgBackRest configuration for archiving.
@@ -22,7 +22,7 @@ pub(crate) fn folder(installation: &Installation) -> PathBuf {
     installation.work_folder().join("archive")
 }
 
-/// `archive_mode` is always on, because changing it needs a restart.
+/// The settings for archiving. `archive_mode` is always on, because changing it needs a restart.
 pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, String); 2] {
     let folder = folder(installation);
     let [switch, copy] = SWITCHES.map(|name| shell_quote(&folder.join(name)));
@@ -36,7 +36,7 @@ pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, S
     ]
 }
 
-/// The start of a shell command for PostgreSQL's settings, in which `%` is special.
+/// The start of a pgBackRest command line for use in a PostgreSQL setting. `%` is special there, so it is escaped.
 pub(crate) fn shell_command(folder: &Path) -> String {
     format!("pgbackrest --config={} --stanza={STANZA}", shell_quote(&folder.join(CONFIG_FILE)))
 }

@@ -102,7 +102,8 @@ impl ConfigFiles {
         }
     }
 
-    /// Which OS users may connect over the socket as the superuser or to dump, and which agents may replicate.
+    /// The text of pg_ident.conf. It lists the OS users that may connect over the socket as the superuser or as the
+    /// dump role, and the agents that may replicate.
     pub(crate) fn idents(&self) -> Result<String, Error> {
         let line = |user: &String| format!("ctl {user} {SUPERUSER}\nctl {user} {DUMP_ROLE}\n");
         let users: String = self.installation.owner.peers()?.iter().map(line).collect();
@@ -209,7 +210,7 @@ impl ConfigFiles {
         if self.hba.check_and_reload().await.is_ok() {
             return Ok(());
         }
-        // The replaced files may have locked the agent out. A signal needs no session.
+        // The previous files may have locked the agent out, so reload with a signal, which needs no session.
         self.postmaster.signal_reload()?;
         let poll = async {
             while self.hba.check_and_reload().await.is_err() {
@@ -220,7 +221,7 @@ impl ConfigFiles {
         waited.map_err(|_| Error::retry("HBA", "the files were restored, but PostgreSQL does not answer"))
     }
 
-    /// Writes the files that change, and reloads PostgreSQL if it runs.
+    /// Applies new member settings: rewrites the affected files, and reloads PostgreSQL if it is running.
     pub(crate) async fn set_member_settings(&self, wanted: MemberSettings) -> Result<(), Error> {
         if self.members.current() == wanted {
             return Ok(());
@@ -240,7 +241,8 @@ impl ConfigFiles {
         written
     }
 
-    /// Raises `wal_keep_size`; 0 restores the usual value. Call it again after an error.
+    /// Raises `wal_keep_size` to `megabytes`, or restores the usual value if `megabytes` is 0. Call it again after an
+    /// error.
     pub(crate) async fn set_kept_wal_mb(&self, megabytes: u64) -> Result<(), Error> {
         let kept = &self.members.kept_wal_mb;
         if kept.load(Ordering::SeqCst) == megabytes {
@@ -274,7 +276,7 @@ impl ConfigFiles {
         Ok(())
     }
 
-    /// Updates the settings for change streams. It does not restart PostgreSQL, so the settings may show as pending.
+    /// Updates the settings for change streams. It does not restart PostgreSQL, so they may show as pending a restart.
     /// Call it again after an error.
     pub(crate) async fn set_has_streams(&self, has_streams: bool) -> Result<(), Error> {
         if self.tuning.has_streams() == has_streams {
@@ -303,7 +305,7 @@ impl ConfigFiles {
         // A server that is down reads the file when it starts.
         let _ = self.postmaster.signal_reload();
         logical.reloads.fetch_add(1, Ordering::SeqCst);
-        info!(is_wanted, "the need for wal_level = logical has changed; PostgreSQL's next start applies it");
+        info!(is_wanted, "the wanted wal_level has changed; it takes effect when PostgreSQL next starts");
         Ok(())
     }
 }

@@ -24,8 +24,8 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     blocking(|| write.write(bytes))
 }
 
-/// Runs work that waits for the disk. The runtime's other tasks, such as the heartbeats,
-/// move to another thread meanwhile.
+/// Runs work that blocks on the disk. Meanwhile the runtime moves its other tasks, such as the heartbeats, to another
+/// thread.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -33,7 +33,7 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Takes a lock whose holder may be waiting for the disk.
+/// Locks a mutex without stalling the runtime's other tasks. Use this if the mutex may be held during disk I/O.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.try_lock().unwrap_or_else(|| blocking(|| mutex.lock()))
 }
@@ -52,7 +52,7 @@ pub fn read_state<T: DeserializeOwned>(path: &Path, format: Option<u32>) -> io::
         format: u32,
     }
     let failed = |error: io::Error| {
-        let next = "if the disk is sound, delete the file, and the agent rebuilds it";
+        let next = "if the disk is healthy, delete the file, and the agent will rebuild it";
         io::Error::new(error.kind(), format!("cannot read {}: {error}; {next}", path.display()))
     };
     let Some(bytes) = read_if_there(path).map_err(failed)? else {
@@ -88,7 +88,7 @@ fn drafts(folder: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        // Only the names that `write_durably` makes: the operator may keep other files here.
+        // Match only the names that `write_durably` generates, because the operator may keep other files here.
         let id = name.to_str().and_then(|name| name.strip_prefix('.')?.strip_suffix(DRAFT));
         let is_draft = id.is_some_and(|id| id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()));
         if is_draft && !entry.file_type()?.is_dir() {
@@ -98,7 +98,7 @@ fn drafts(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The bytes of a file, or none when it is not there.
+/// Reads a file. Returns `None` if the file does not exist.
 pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -129,7 +129,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::write(at("theirs"), "theirs").unwrap();
-        // Links at the file's path, and at predictable names for its temporary file.
+        // Plant links at the file's path, and at predictable names for its temporary file.
         for laid in ["vn-1.records", "vn-1.draft", "vn-1.records.tmp"] {
             symlink(at("theirs"), at(laid)).unwrap();
         }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_state_file_is_set_aside_and_a_newer_one_is_refused() {
+    fn a_damaged_state_file_is_renamed_and_a_newer_format_is_refused() {
         #[derive(Debug, PartialEq, Deserialize)]
         struct State {
             epoch: u64,

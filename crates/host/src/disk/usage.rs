@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Measures the disks of the data directory, the WAL and the stores.
 pub struct Disks {
     data_dir: PathBuf,
-    /// The threshold for low space. 0: it is derived from the disk's size.
+    /// The threshold for low space. If this is 0, the threshold is derived from the disk's size.
     min_free_bytes: u64,
     began: Instant,
     watched: BTreeMap<Purpose, Watched>,
@@ -23,7 +23,7 @@ pub struct Disks {
 #[derive(Default)]
 struct Watched {
     trend: Trend,
-    /// The running measurement. No other is started until it returns.
+    /// The running measurement. The disk is not measured again until this measurement returns.
     call: Option<JoinHandle<Option<(u64, u64)>>>,
 }
 
@@ -80,7 +80,8 @@ impl Disks {
     }
 }
 
-/// Blocks that are reserved for root do not count as free: PostgreSQL cannot use them.
+/// Returns the disk's size and free space in bytes. Blocks that are reserved for root do not count as free, because
+/// PostgreSQL cannot use them.
 fn size_and_free(folder: &Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);

@@ -1,7 +1,8 @@
 //! The file through which the agent gives the guard its deadline.
 //!
-//! It is one line of fixed length, overwritten in place: `1 BOOT_ID MILLISECONDS CRC`. It is never synced, because both
-//! processes share the page cache. After a reboot the boot id no longer matches, so the line is ignored.
+//! The file has one line of fixed length, which is overwritten in place: `1 BOOT_ID MILLISECONDS CRC`. The file needs
+//! no fsync, because both processes share the page cache. After a reboot the boot id no longer matches, so the line is
+//! ignored.
 
 use std::fs::File;
 use std::io;
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_read_only_in_the_boot_that_wrote_it() {
+    fn a_deadline_is_valid_only_until_the_next_reboot() {
         let folder = tempfile::tempdir().unwrap();
         let file = DeadlineFile::open(folder.path()).unwrap();
         assert_eq!(file.read().unwrap(), None);

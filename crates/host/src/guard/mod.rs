@@ -4,8 +4,8 @@
 //! ```text
 //! agent ── arm, disarm ─► guard.deadline ◄── reads every 25 ms ── guard ── SIGQUIT, SIGKILL ─► PostgreSQL
 //! ```
-//! The agent holds a shared lock on `guard.deadline` and the guard an exclusive one on `guard.lock`. That is how each
-//! knows that the other is alive, without process ids.
+//! The agent holds a shared lock on `guard.deadline`, and the guard holds an exclusive lock on `guard.lock`. Each
+//! process can tell from the other's lock whether the other is alive, so they need no process ids.
 
 mod deadline;
 mod processes;
@@ -33,7 +33,7 @@ use self::deadline::DeadlineFile;
 
 /// PostgreSQL gets SIGQUIT this long before the deadline.
 pub const QUIT_BEFORE: Duration = Duration::from_millis(500);
-/// Its remaining processes get SIGKILL this long before the deadline.
+/// PostgreSQL's remaining processes get SIGKILL this long before the deadline.
 pub const KILL_BEFORE: Duration = Duration::from_millis(200);
 
 const SUBCOMMAND: &str = "guard";
@@ -62,9 +62,10 @@ struct Shared {
 }
 
 impl Guard {
-    /// Finds or starts the guard of an instance, and starts it again whenever it dies. Blocks until it runs.
+    /// Finds or starts the guard of an instance, and restarts the guard whenever it dies. Blocks until a guard is
+    /// running.
     pub fn start(agent_dir: &Path, postgres_dir: &Path) -> io::Result<Guard> {
-        // After an upgrade has replaced the executable, only `/proc/self/exe` still leads to the running one.
+        // After an upgrade has replaced the executable file, only `/proc/self/exe` still points to the running program.
         let program = std::env::current_exe().ok().filter(|path| path.exists());
         let program = program.unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
         Guard::start_with(program, agent_dir, postgres_dir)
@@ -79,7 +80,7 @@ impl Guard {
             lock: open(&agent_dir.join(LOCK_FILE))?,
         };
         let file = DeadlineFile::open(agent_dir)?;
-        // Waits for a guard that has already decided to exit.
+        // A guard that has decided to exit holds this lock exclusively, so this call waits until that guard is gone.
         lock(file.as_file(), FlockOperation::LockShared)?;
         let child = launcher.spawn_unless_running()?;
         let shared =
@@ -91,8 +92,9 @@ impl Guard {
         Ok(Guard(shared))
     }
 
-    /// Sets the time by which PostgreSQL must be dead. From [`QUIT_BEFORE`] before that time, the guard stops every
-    /// `postgres` process in the data directory, including new ones. It does so until the deadline is moved or removed.
+    /// Sets the time by which PostgreSQL must be dead. Once less than [`QUIT_BEFORE`] remains, the guard stops every
+    /// `postgres` process in the data directory. It keeps stopping new processes until the deadline is moved or
+    /// removed.
     pub fn arm(&self, deadline: Duration) -> io::Result<()> {
         self.set(Some(deadline))
     }
@@ -111,7 +113,7 @@ impl Guard {
         Ok(())
     }
 
-    /// The current deadline. An earlier run of the agent may have set it, but not before the machine's last boot.
+    /// The current deadline, which an earlier run of the agent may have set. A reboot clears the deadline.
     pub fn deadline(&self) -> Option<Duration> {
         *self.0.deadline.lock()
     }
@@ -130,7 +132,7 @@ struct Launcher {
 }
 
 impl Launcher {
-    /// Returns once a guard holds the lock. `None` if a guard was already running.
+    /// Starts a guard, and waits until it holds the lock. Returns `None` if a guard was already running.
     fn spawn_unless_running(&self) -> io::Result<Option<Child>> {
         if !try_lock(&self.lock)? {
             return Ok(None);
@@ -159,7 +161,8 @@ impl Launcher {
     fn supervise(&self, mut child: Option<Child>, shared: &Weak<Shared>) {
         let mut pause = RESPAWN_PAUSE;
         loop {
-            // An inherited guard is not a child of this process, but its lock is released when it exits.
+            // A guard that an earlier agent started is not a child of this process. To wait for its exit, wait for
+            // its lock.
             let _ = match child.take() {
                 Some(mut child) => child.wait().map(drop),
                 None => lock(&self.lock, FlockOperation::LockExclusive)

@@ -1,7 +1,8 @@
 //! Finds and signals the processes of one PostgreSQL instance.
 //!
-//! A process belongs to it if it is named `postgres` and its working directory is the data directory. That also finds
-//! the children of a dead postmaster, and does not depend on `postmaster.pid`, whose number may have been reused.
+//! A process belongs to the instance if it is named `postgres` and its working directory is the data directory. This
+//! rule also finds the children of a dead postmaster. It does not rely on the pid in `postmaster.pid`, which may have
+//! been reused.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -19,7 +20,8 @@ const POLL: Duration = Duration::from_millis(5);
 /// Only a process that waits for a stalled disk survives SIGKILL for this long.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends SIGQUIT to every process of the instance, SIGKILL to those left after 300 ms, and returns when none is left.
+/// Sends SIGQUIT to every process of the instance, and after 300 ms sends SIGKILL to any that remain. Returns when all
+/// processes have exited.
 pub async fn kill_postgres(data_dir: &Path) -> io::Result<()> {
     let data_dir = data_dir.to_owned();
     tokio::task::spawn_blocking(move || {
@@ -45,7 +47,8 @@ pub fn is_postgres_alive(data_dir: &Path) -> io::Result<bool> {
     Ok(signal_all(data_dir, None)? > 0)
 }
 
-/// Signals every process of the instance, and returns how many there are. A failure for one does not stop the rest.
+/// Signals every process of the instance, and returns how many there are. If one process cannot be signalled, the
+/// others still get the signal.
 pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<usize> {
     let data_dir = DataDir::of(data_dir)?;
     let (mut count, mut failure) = (0, None);
@@ -73,7 +76,7 @@ fn send(pid: Pid, data_dir: &DataDir, signal: Signal) -> Result<(), Errno> {
     }
 }
 
-/// Whether the process belongs to the instance. A zombie has no working directory, and so does not.
+/// Whether the process belongs to the instance. This is false for a zombie, because a zombie has no working directory.
 fn belongs(pid: Pid, data_dir: &DataDir) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let name = fs::read(process.join("comm")).unwrap_or_default();
@@ -81,11 +84,11 @@ fn belongs(pid: Pid, data_dir: &DataDir) -> bool {
         && working_directory(&process).is_ok_and(|cwd| data_dir.is_cwd_of(&process, &cwd))
 }
 
-/// A data directory, which may have been deleted under its processes.
+/// A data directory, which may have been deleted while PostgreSQL was still running in it.
 struct DataDir {
     /// Its device and inode.
     id: Option<(u64, u64)>,
-    /// How `/proc` names it after a deletion.
+    /// The path that `/proc` shows for the directory once it has been deleted.
     deleted: PathBuf,
 }
 
@@ -114,7 +117,8 @@ fn working_directory(process: &Path) -> io::Result<Metadata> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && geteuid().is_root() => {}
         found => return found,
     }
-    // Root without CAP_SYS_PTRACE, as in most containers, may follow the link only as the process's own user.
+    // In most containers, root lacks CAP_SYS_PTRACE. Root can then follow the link only by switching to the process's
+    // user.
     let owner = fs::metadata(process)?;
     let as_owner = || {
         let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));

@@ -13,10 +13,10 @@ use super::processes::signal_all;
 use super::{KILL_BEFORE, LOCK_FILE, QUIT_BEFORE, SUBCOMMAND, lock, now, open, try_lock};
 
 const POLL: Duration = Duration::from_millis(25);
-/// How often the guard checks whether it can exit, which may search `/proc`.
+/// How often the guard checks whether it can exit. That check may have to search `/proc`.
 const SEARCH_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs the guard if this process was started as one.
+/// Runs the guard if this process was started with the `guard` subcommand.
 pub fn run_if_requested() -> Option<ExitCode> {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let [subcommand, agent_dir, postgres_dir] = arguments.as_slice() else {
@@ -37,18 +37,18 @@ pub fn run_if_requested() -> Option<ExitCode> {
 fn run(agent_dir: &Path, postgres_dir: &Path) -> io::Result<()> {
     // Signals to the agent's process group or terminal must not reach the guard.
     let _ = setsid();
-    // Both need privileges that the agent may not have.
+    // Ignore errors from the next two calls, because they need privileges that the agent may not have.
     let _ = setpriority_process(None, -20);
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
     let file = DeadlineFile::open(agent_dir)?;
     let own_lock = open(&agent_dir.join(LOCK_FILE))?;
     lock(&own_lock, FlockOperation::LockExclusive)?;
-    // The agent waits for this line, unless it has died since.
+    // The agent waits for this line. Ignore an error, because the agent may have died meanwhile.
     let _ = writeln!(io::stdout(), "ready");
 
     let (mut deadline, mut next_search) = (None, now());
     loop {
-        // Read the clock before the deadline. Otherwise a pause between the reads could make a
+        // Read the clock first, and then the deadline. In the other order, a pause between the two reads could make a
         // renewed lease look expired.
         let time = now();
         deadline = file.read().unwrap_or(deadline);
@@ -59,8 +59,8 @@ fn run(agent_dir: &Path, postgres_dir: &Path) -> io::Result<()> {
         if time >= next_search {
             next_search = time + SEARCH_EVERY;
             if is_finished(&file, postgres_dir) {
-                // Release this lock before the deadline file's,
-                // or the next agent would mistake this process for its guard.
+                // Release `guard.lock` before the lock on the deadline file. Otherwise the next agent would mistake
+                // this exiting process for a running guard.
                 return lock(&own_lock, FlockOperation::Unlock);
             }
         }

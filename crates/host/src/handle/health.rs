@@ -14,13 +14,14 @@ pub struct ServerHealth {
     pub check: CheckResult,
     pub version: String,
     pub system_identifier: String,
-    /// It accepts writes and is not in recovery.
+    /// The server accepts writes and is not in recovery.
     pub is_primary: bool,
-    /// The timeline of its last checkpoint.
+    /// The timeline of the server's last checkpoint.
     pub timeline: u32,
     pub connections: u32,
-    /// Connections that are idle outside a transaction, and inside one.
+    /// Connections that are idle outside a transaction.
     pub idle: u32,
+    /// Connections that are idle inside a transaction.
     pub idle_in_transaction: u32,
     /// The value of `max_connections`.
     pub connections_limit: u32,
@@ -42,7 +43,8 @@ impl Host {
         standbys::lags(&self.server, config).await
     }
 
-    /// Call after the data directory was replaced: the version and the system identifier may have changed.
+    /// Forgets the cached version and system identifier. Call this after the data directory was replaced, because both
+    /// may have changed.
     pub(crate) fn forget_identity(&self) {
         *self.facts.lock() = None;
     }
@@ -52,7 +54,7 @@ impl Host {
         self.health().await.check == CheckResult::Answered
     }
 
-    /// Runs one health check: whether PostgreSQL responds, its identity and its connection counts.
+    /// Checks whether PostgreSQL responds, and reads its identity and its connection counts.
     pub async fn health(&self) -> ServerHealth {
         let check = match tokio::time::timeout(CHECK_TIMEOUT, self.query_health()).await {
             Ok(Ok(health)) => return health,
@@ -80,7 +82,8 @@ impl Host {
         .fetch_one(&mut session)
         .await?;
         let version: String = row.try_get(0)?;
-        // Of "15.18 (Debian 15.18-0+deb12u1)", report only the number, so that versions can be compared.
+        // The version may look like "15.18 (Debian 15.18-0+deb12u1)". Report only the number, so that versions can be
+        // compared.
         let version = version.split_whitespace().next().unwrap_or_default().to_owned();
         let (identifier, connections): (String, i64) = (row.try_get(1)?, row.try_get(2)?);
         *self.facts.lock() = Some((version.clone(), identifier.clone()));

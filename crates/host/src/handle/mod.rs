@@ -1,6 +1,6 @@
 //! The handle that holds the parts of one PostgreSQL instance, and the few operations that span them.
 //!
-//! Each part uses only those to its left:
+//! Each part uses only the parts to its left:
 //! ```text
 //! Installation ◄─ Tuning ◄─ Postmaster ◄─ HbaRules ◄─ ConfigFiles ◄─ Supervisor ◄─ Host
 //! ```
@@ -57,8 +57,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// For a group's only member: creates the instance if there is none, starts or adopts it, and waits until it
-    /// accepts connections.
+    /// Starts the instance of a group that has only one member. Creates the instance if it does not exist, and adopts
+    /// it if it is already running. Waits until the instance accepts connections.
     pub async fn start(settings: HostSettings, tasks: Tasks) -> Result<Host, Error> {
         let host = Host::open_dir(settings, false, tasks).await?;
         if !host.installation.has_data() {
@@ -77,7 +77,7 @@ impl Host {
         Ok(host)
     }
 
-    /// Checks the data directory and the programs, and does not start PostgreSQL.
+    /// Checks the data directory and PostgreSQL's programs, without starting PostgreSQL.
     pub(crate) async fn open_dir(
         settings: HostSettings,
         may_be_standby: bool,
@@ -88,14 +88,15 @@ impl Host {
         host.installation.prepare_socket_dir().await?;
         // Do this early, before the pid in a stale lock file is mistaken for the postmaster's.
         leftovers::remove_stale_locks(host.settings());
-        // Old logs may be what fills the disk.
+        // Prune now, in case old logs have filled the disk.
         host.prune_logs();
-        // Start the watchdog first: catalog locks in an adopted instance may block all logins.
+        // Start the watchdog before the agent logs in. In an adopted instance, catalog locks may be blocking all
+        // logins.
         host.lock_watchdog.start(&host.tasks);
         Ok(host)
     }
 
-    /// Reads the state that the parts have saved, and connects them.
+    /// Creates the parts from their saved state, and wires them together.
     async fn new(installation: Installation, tasks: Tasks) -> Result<Host, Error> {
         let installation = Arc::new(installation);
         let (settings, connector) = (installation.settings(), installation.connector().await);
@@ -206,7 +207,8 @@ impl Host {
         &self.heartbeats
     }
 
-    /// Deletes the log files that are beyond the limits, except those that the audit log's collector has not read.
+    /// Deletes the log files that exceed the retention limits, but keeps any that the audit log's collector has not
+    /// read.
     pub fn prune_logs(&self) {
         let is_unread = audit_log::unread_files(self.settings().audit_dir.as_deref());
         if let Err(error) = self.installation.try_prune_logs(is_unread) {

@@ -18,10 +18,12 @@ impl Host {
         self.hba.mode.subscribe()
     }
 
-    /// Rewrites `pg_hba.conf`, and has PostgreSQL reload it if it runs. Safe to repeat; repeat it after an error.
+    /// Changes the mode and rewrites `pg_hba.conf`. If PostgreSQL is running, it reloads the file. The call is safe to
+    /// repeat, and must be repeated after an error.
     ///
-    /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Await `Admission::wait_for` before that change,
-    /// because a primary no longer copies allowlists from the registry: only steps change them.
+    /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Before that change, await `Admission::wait_for`
+    /// to get the current allowlists. Once the instance is the primary, it stops copying allowlists from the registry,
+    /// and only steps change them.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
             self.desired_logins.take_from_catalog(&self.server).await?;
@@ -57,7 +59,8 @@ impl Host {
         let _ = self.watch_mode().wait_for(|mode| *mode == Mode::Primary).await;
     }
 
-    /// Call once, when the agent starts. Rewrites every generated file, unless the data directory is incomplete.
+    /// Sets the initial member settings and mode, and rewrites every generated file unless the data directory is
+    /// incomplete. Call this once, when the agent starts.
     pub(crate) async fn assume(
         &self,
         settings: MemberSettings,

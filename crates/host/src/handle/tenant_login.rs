@@ -13,8 +13,8 @@ use super::Host;
 const NOT_ADMITTED: &str = "28000";
 
 impl Host {
-    /// Logs in with one of the tenant's roles, as its services do: with `sslmode=verify-full`. For a blocked tenant,
-    /// the agent also presents its own client certificate.
+    /// Logs in with one of the tenant's roles and `sslmode=verify-full`, as the tenant's services do. If the tenant is
+    /// blocked, its HBA rule requires a client certificate, so the agent presents its own certificate.
     pub async fn as_tenant(
         &self,
         tenant: &TenantId,
@@ -39,7 +39,8 @@ impl Host {
             return Ok(connect(&as_agent).await?);
         }
         match connect(&options).await.map_err(Error::from) {
-            // The tenant may have just been blocked, or PostgreSQL has not reloaded since the block was lifted.
+            // Retry with the certificate. The tenant may have just been blocked, or PostgreSQL may not have reloaded
+            // since a block was lifted.
             Err(error) if error.code() == NOT_ADMITTED => connect(&as_agent).await.map_err(|_| error),
             opened => opened,
         }

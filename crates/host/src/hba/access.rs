@@ -1,4 +1,4 @@
-//! Tracks which tenants the registry admits, and saves that for restarts.
+//! Tracks which tenants the registry admits, and saves this state so that it survives a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,13 +13,13 @@ use crate::disk;
 const FILE: &str = "admission.json";
 const FORMAT: u32 = 1;
 
-/// Each tenant's allowed addresses. An empty list means the agent's default.
+/// Each tenant's allowed addresses. An empty list means that the agent's default allowlist applies.
 pub type Allowlists = BTreeMap<TenantId, Vec<Cidr>>;
 
-/// Tenants whose services PostgreSQL refuses.
+/// The tenants whose services may not connect to PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocked {
-    /// The group is fenced, which blocks all of them.
+    /// The group is fenced, which blocks all tenants.
     pub all: bool,
     pub tenants: BTreeSet<TenantId>,
 }
@@ -35,13 +35,15 @@ impl Blocked {
 pub(super) struct SavedAccess {
     format: u32,
     pub blocked: Blocked,
-    /// True if the allowlists are copies of the registry's, as on an instance that is or last was a standby.
-    /// False if steps write the allowlists. The registry then learns of each change only afterwards.
+    /// True if the agent copies the allowlists from the registry. It does so on a standby, and on a closed instance
+    /// that was last a standby. False if steps write the allowlists. In that case the registry learns of a change only
+    /// after the step has made it.
     pub follows_registry: bool,
 }
 
 impl SavedAccess {
-    /// Reads the file, which exists only once a tenant has been blocked. If it is missing, asks `is_admitted` instead.
+    /// Reads the file, which may not exist until a tenant has been blocked. If the file is missing, every tenant for
+    /// which `is_admitted` returns false counts as blocked.
     pub(super) fn read(
         folder: &Path,
         tenants: &Allowlists,
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_file_only_tenants_that_pg_hba_admitted_are_admitted() {
+    fn without_the_saved_file_pg_hba_decides_which_tenants_are_blocked() {
         let folder = tempfile::tempdir().unwrap();
         let [active, suspended, unlisted] = [1, 2, 3].map(TenantId::from_random);
         let mut tenants = Allowlists::from([(active, vec![]), (suspended.clone(), vec![])]);

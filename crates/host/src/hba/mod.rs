@@ -1,4 +1,4 @@
-//! Renders `pg_hba.conf`: each tenant's rules, then reject rules. Network connections require TLS.
+//! Renders `pg_hba.conf`: each tenant's rules, then rules that reject everything else. Network connections require TLS.
 
 pub mod access;
 pub mod probe;
@@ -13,13 +13,15 @@ use reeve_domain::values::Cidr;
 use self::access::{Allowlists, Blocked};
 use crate::members::standbys::STANDBY;
 
-/// Renders the whole file. Order matters: a tenant's allow rules, its reject rules, and last the final reject rules.
+/// Renders the whole file. The order matters: each tenant's allow rules come before that tenant's reject rule, and the
+/// catch-all reject rules come last.
 ///
-/// A tenant's logins may always connect from `own`, the address of the agent's probe, with a password and over TLS like
-/// any client. Replication is allowed only from `standbys` and by `member_lines`.
+/// `own` is the address from which the agent's probe connects. A tenant's logins may always connect from that address,
+/// but need a password and TLS like any client. Replication is allowed only from the addresses in `standbys` and by
+/// the rules in `member_lines`.
 ///
-/// A blocked tenant keeps only the rule for `own`, and it then needs a client certificate too. The agent has one, so
-/// its steps and checks go on, while an application on the same host is refused.
+/// A blocked tenant's logins may connect only from `own`, and must also present a client certificate. The agent has a
+/// certificate, so its steps and checks still work, but an application on the same host is refused.
 pub fn render(
     allowlists: &Allowlists,
     blocked: &Blocked,

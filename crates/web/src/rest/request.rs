@@ -13,7 +13,7 @@ use super::route::{IDEMPOTENCY_KEY, IF_MATCH, Parameter, Place, Route};
 
 /// The parts of an HTTP request that fill a message.
 pub(super) struct Input<'a> {
-    /// The values of the path's variables, still encoded.
+    /// The values of the path's variables, still percent-encoded.
     pub variables: &'a [&'a str],
     pub query: &'a str,
     pub headers: &'a HeaderMap,
@@ -66,7 +66,8 @@ impl<'a> Builder<'a> {
         for parameter in route.parameters_in(Place::Header) {
             let text = match headers.get(parameter.name.as_str()).map(|value| value.to_str()) {
                 Some(Ok("*")) if parameter.name == IF_MATCH => continue,
-                // A proxy that compresses a response marks its ETag as weak. It still names the tenant's exact version.
+                // A proxy that compresses a response marks the ETag as weak (`W/`). Accept such an ETag, because it
+                // still identifies the tenant's exact version.
                 Some(Ok(text)) if parameter.name == IF_MATCH => {
                     text.trim_start_matches("W/").trim_matches('"').to_owned()
                 }
@@ -133,7 +134,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Null leaves the field unset.
+    /// Sets the parameter's field in the message. A null `value` leaves the field unset.
     fn set(&mut self, parameter: &'a Parameter, value: &Json) -> Result<(), Status> {
         let Parameter { name, parents, field, .. } = parameter;
         if value.is_null() {
@@ -160,7 +161,8 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// The JSON of a query parameter. A list repeats the parameter, and so does a map, with `KEY=VALUE`.
+/// Converts the values of a query parameter to JSON. For a list, the query has the parameter once per item. For a map,
+/// the query has it once per entry, with the value `KEY=VALUE`.
 fn from_query(field: &FieldDescriptor, texts: &[String]) -> Result<Json, &'static str> {
     let kind = field.kind();
     if field.is_map() {
@@ -183,7 +185,7 @@ fn from_query(field: &FieldDescriptor, texts: &[String]) -> Result<Json, &'stati
     }
 }
 
-/// Converts a text to JSON. Text that does not parse as `kind` stays a string, which the conversion then refuses.
+/// Converts text to JSON. Text that does not parse as `kind` stays a string, and `json::field_value` rejects it later.
 fn from_text(kind: &Kind, text: &str) -> Json {
     let parsed = match kind {
         Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_) => None,

@@ -24,7 +24,7 @@ pub(super) struct Route {
     pub rpc: Rpc,
     pub call: MethodDescriptor,
     pub method: Method,
-    /// As OpenAPI writes it: `/v1/tenants/{tenant}`.
+    /// The path in OpenAPI's notation, such as `/v1/tenants/{tenant}`.
     pub path: String,
     /// The path's parameters come first, in path order.
     pub parameters: Vec<Parameter>,
@@ -38,7 +38,7 @@ pub(super) struct Route {
 pub(super) struct Parameter {
     pub name: String,
     pub place: Place,
-    /// The message fields that lead from the request to `field`.
+    /// The fields of the nested messages that contain `field`, outermost first.
     pub parents: Vec<FieldDescriptor>,
     pub field: FieldDescriptor,
     /// Whether the request's body must include this parameter.
@@ -57,11 +57,11 @@ pub(super) enum Place {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NoRoute {
     Path,
-    /// The path has only these methods.
+    /// The path exists, but allows only these methods.
     Method(Vec<Method>),
 }
 
-/// The route of a request, and the still encoded values of its path's variables.
+/// Returns the route of a request and the values of the path's variables. The values are still percent-encoded.
 pub(super) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Route, Vec<&'a str>), NoRoute> {
     let segments: Vec<&str> = path.split('/').collect();
     let matching = || {
@@ -186,7 +186,7 @@ impl Route {
         Ok(())
     }
 
-    /// `target` is a path of proto field names.
+    /// Adds a parameter that fills the field `target`, which is a dotted path of proto field names.
     fn add(&mut self, name: &str, place: Place, target: &str) -> Result<(), String> {
         let missing = || format!("the request has no field {target}");
         let mut parents = Vec::new();
@@ -227,7 +227,7 @@ impl Route {
             && field.is_some_and(|field| field.kind().as_message().is_some_and(is_operation))
     }
 
-    /// The REST name of a field that an error names, such as `scheduling.priority` for `turn.priority`.
+    /// Translates a proto field path from an error into its REST name: `turn.priority` becomes `scheduling.priority`.
     pub(super) fn rest_name(&self, proto_path: &str) -> String {
         let found = self.parameters.iter().find_map(|parameter| {
             let rest = proto_path.strip_prefix(&parameter.target())?;
@@ -251,13 +251,14 @@ impl Route {
 }
 
 impl Parameter {
-    /// Whether it is a required duration, which null turns off.
+    /// Whether the parameter is a required duration. A client may send null for such a duration to turn the setting
+    /// off.
     pub(super) fn is_nullable(&self) -> bool {
         self.is_required
             && self.field.kind().as_message().is_some_and(|message| message.full_name() == DURATION)
     }
 
-    /// The path of proto field names that it fills.
+    /// The field that this parameter fills, as a dotted path of proto field names.
     pub(super) fn target(&self) -> String {
         let steps = self.parents.iter().chain([&self.field]);
         steps.map(FieldDescriptor::name).collect::<Vec<_>>().join(".")
@@ -279,7 +280,7 @@ mod tests {
         let has_route = |rpc: &Rpc| table::ROUTES.iter().any(|(known, _)| known == rpc);
         let wrong = Rpc::ALL.iter().filter(|rpc| has_route(rpc) == table::INTERNAL.contains(rpc));
         let wrong: Vec<_> = wrong.collect();
-        assert!(wrong.is_empty(), "list each in ROUTES or INTERNAL of table.rs: {wrong:?}");
+        assert!(wrong.is_empty(), "list these calls in either ROUTES or INTERNAL in table.rs: {wrong:?}");
     }
 
     #[test]
@@ -298,8 +299,9 @@ mod tests {
     }
 
     #[test]
-    fn a_put_requires_what_it_replaces() {
-        // These calls clear their value only through an explicit field, `unpin` or `withdraw`, so they require none.
+    fn a_put_requires_the_fields_that_it_replaces() {
+        // These calls need no required field. Omitting a field cannot clear their value: only `unpin` or `withdraw`
+        // can.
         let exempt = [Rpc::MigrationPinTenant, Rpc::EncryptionAttestEncryption];
         for route in ROUTES.iter().filter(|route| route.method == Method::PUT) {
             let requires = route.parameters.iter().any(|known| known.is_required);
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_fields_as_rest_does() {
+    fn errors_use_the_rest_names_of_fields() {
         let name = |method, path, field| find(&method, path).unwrap().0.rest_name(field);
         for (field, expected) in [
             ("turn.priority", "scheduling.priority"),

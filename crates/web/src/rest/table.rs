@@ -1,13 +1,14 @@
 //! The route of each call. Routes are public API: add rows, and never change or remove one.
 //!
-//! A row is `METHOD PATH [OPTION]`. `{tenant}` fills the request's field `tenant`, and `{node=node_id}` its field
-//! `node_id`. The other fields come from the query for GET and DELETE, and otherwise from the JSON body. Options:
+//! A row is `METHOD PATH [OPTION]`. In the path, `{tenant}` fills the request's field `tenant`, and `{node=node_id}`
+//! fills the field `node_id`. The other fields come from the query for GET and DELETE, and otherwise from the JSON
+//! body. The options are:
 //!
 //! - `public`: the call needs no bearer token.
-//! - `download`: the response is the stream's `data` fields, joined.
-//! - `mask=a,b`: the body has these fields of the resource, and its keys become the `update_mask`.
-//! - `required=a,b`: the body must have these fields. List every field that, if omitted, would default to a value
-//!   that lifts a protection or resets a setting.
+//! - `download`: the response body is the concatenated `data` fields of the stream's messages.
+//! - `mask=a,b`: the body may have these fields of the resource. The body's keys become the `update_mask`.
+//! - `required=a,b`: the body must have these fields. List every field whose default value would remove a
+//!   protection or reset a setting.
 
 use reeve_proto::Rpc::{self, *};
 
@@ -219,10 +220,10 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (ClusterSaveSnapshot, "POST /v1/cluster/snapshots download"),
 ];
 
-/// The calls without a route. A test fails for a call that is in neither list.
+/// The calls without a route. A test fails if a call is listed neither here nor in `ROUTES`.
 #[cfg(test)]
 pub(super) const INTERNAL: &[Rpc] = &[
-    // Only agents and nodes make these, and they have certificates.
+    // Only agents and nodes make these calls, and they authenticate with certificates.
     AgentJoin,
     AgentSession,
     AgentRenew,
@@ -247,7 +248,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     // This call renews the certificate that the caller presented. Over REST it would exchange a token for a certificate
     // that outlives the token.
     AccessRenewCertificate,
-    // These start, check and end the caller's own session, and an API token has none. Browsers use `/session`.
+    // These calls start, check and end the caller's own session. A caller with an API token has no session, and
+    // browsers use the routes under `/session`.
     IdentityCreateSignInLink,
     IdentityRedeemSignInLink,
     IdentityStartDeviceSignIn,
@@ -257,8 +259,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     IdentityBackChannelLogout,
     IdentityCheckSession,
     IdentitySignOut,
-    // This call checks the certificate that the caller presented, and a REST caller has none.
+    // This call checks the caller's certificate, but a REST caller presents no certificate.
     CaCheckCertificate,
-    // It measures the overhead of gRPC.
+    // This call only measures the overhead of gRPC.
     BenchEmpty,
 ];

@@ -15,7 +15,7 @@ use super::*;
 
 const LIMITS: BodyLimits = BodyLimits { bytes: 256 << 10, timeout: Duration::from_secs(60) };
 
-/// What the registry would see of one call.
+/// One gRPC call, as the registry would receive it.
 struct Call {
     path: String,
     caller: WebCaller,
@@ -80,7 +80,7 @@ impl Registry {
         router(Gateway::new(grpc), limits)
     }
 
-    /// `line` is `METHOD URI`. The given headers replace the usual token and content type.
+    /// Sends a request. `line` is `METHOD URI`. `headers` may override the default token and content type.
     async fn send_with(&self, line: &str, headers: &[(&'static str, &str)], body: impl Into<Body>) -> Answer {
         let response = self.router(LIMITS).oneshot(request(line, headers, body.into())).await.unwrap();
         let (head, body) = response.into_parts();
@@ -95,7 +95,7 @@ impl Registry {
         self.send_with(line, &[], body.to_owned()).await
     }
 
-    /// The request message that an HTTP request becomes.
+    /// Sends an HTTP request, and returns the gRPC request message that the registry receives.
     async fn received<M: Message + Default>(line: &str, headers: &[(&'static str, &str)], body: &str) -> M {
         let registry = Registry::answering(());
         let answer = registry.send_with(line, headers, body.to_owned()).await;
@@ -169,7 +169,7 @@ async fn the_body_query_and_headers_fill_the_request() {
 }
 
 #[tokio::test]
-async fn a_patch_changes_only_the_fields_of_its_body() {
+async fn a_patch_changes_only_the_fields_in_its_body() {
     let body = r#"{"quota": null, "etag": "e1", "labels": {"a": "b"}}"#;
     let update: v1::UpdateTenantRequest =
         Registry::received("PATCH /v1/tenants/a?force=true", &[("if-match", "*")], body).await;
@@ -179,7 +179,7 @@ async fn a_patch_changes_only_the_fields_of_its_body() {
 }
 
 #[tokio::test]
-async fn bad_requests_name_the_field_and_reach_no_handler() {
+async fn bad_requests_reach_no_handler_and_the_error_names_the_field() {
     let deep = format!("{{\"settings\": {}", "[".repeat(1_000));
     #[rustfmt::skip]
     let cases = [
@@ -250,7 +250,7 @@ async fn bad_requests_name_the_field_and_reach_no_handler() {
 }
 
 #[tokio::test]
-async fn only_the_bearer_token_and_the_trace_reach_the_registry() {
+async fn only_the_bearer_token_and_the_trace_header_reach_the_registry() {
     let registry = Registry::answering(());
     let headers = [("cookie", "session=1"), ("traceparent", "00-1"), ("grpc-timeout", "1n")];
     registry.send_with("GET /v1/me", &headers, "").await;
@@ -298,7 +298,7 @@ async fn responses_are_plain_json() {
 }
 
 #[tokio::test]
-async fn a_started_operation_is_accepted_unless_it_is_a_dry_run() {
+async fn starting_an_operation_returns_202_except_in_a_dry_run() {
     let operation = v1::Operation { id: "op_1".to_owned(), ..Default::default() };
     let registry = Registry::answering(v1::CreateBackupResponse { operation: Some(operation) });
     let started = registry.send("POST /v1/tenants/a/backups", "").await;
@@ -369,7 +369,7 @@ async fn a_slug_is_resolved_for_a_call_that_takes_only_an_id() {
 }
 
 #[tokio::test]
-async fn a_large_body_needs_a_valid_token_and_an_endless_one_is_cut_off() {
+async fn a_large_body_needs_a_valid_token_and_an_endless_body_is_cut_off() {
     let endless =
         || Body::from_stream(futures::stream::repeat(Ok::<_, Infallible>(Bytes::from_static(&[b' '; 4096]))));
     let refusing = Registry::new(Vec::new(), grpc_error::status(Reason::Unauthenticated, "no", &[]));

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::COOKIE;
 
-/// A cookie's name without its prefix, and its attributes.
+/// A kind of cookie: its attributes, and its name without the `__Host-` prefix.
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
     name: &'static str,
@@ -14,12 +14,13 @@ pub(super) struct Kind {
 
 /// Holds the session until the browser closes. The registry enforces the time limits.
 pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "SameSite=Strict" };
-/// Ties the identity provider's answer to the browser that asked. `Lax`, because that answer comes from another site.
+/// Ties the identity provider's response to the browser that started the sign-in. The cookie is `Lax`, because the
+/// response arrives from another site.
 pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
 /// Remembers the page that the user asked for, to show it after they sign in with a link from `reeve console`.
 pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
-/// Holds the reason why single sign-on failed. If that were in the URL, another site could make the sign-in page show
-/// any text.
+/// Holds the reason why single sign-on failed. If the reason were in the URL, another site could make the sign-in page
+/// show any text.
 pub(super) const FAILURE: Kind = Kind { name: "reeve_failure", attributes: "SameSite=Lax; Max-Age=60" };
 /// The size limit for all cookies of unfinished sign-ins together. nginx refuses a request whose cookies exceed 8 kB.
 const FLOW_BYTES_MAX: usize = 3_000;
@@ -31,7 +32,8 @@ pub(super) struct Cookie {
 }
 
 impl Cookie {
-    /// The prefix `__Host-` keeps other hosts of the domain from setting the cookie. Browsers accept it only over HTTPS.
+    /// The prefix `__Host-` keeps other hosts of the domain from setting the cookie. Browsers accept this prefix only
+    /// over HTTPS.
     pub(super) fn new(kind: Kind, is_https: bool) -> Cookie {
         let (prefix, secure) = match is_https {
             true => ("__Host-", "; Secure"),
@@ -46,8 +48,8 @@ impl Cookie {
         Cookie { name: format!("{}_{id}", self.name), ..self }
     }
 
-    /// `Set-Cookie` values that delete the oldest sign-ins' cookies if there are too many. Browsers send the oldest
-    /// cookies first.
+    /// Returns `Set-Cookie` values that delete the oldest sign-in cookies, until the rest fit in `FLOW_BYTES_MAX`.
+    /// This relies on browsers sending the oldest cookies first.
     pub(super) fn clear_old_flows(&self, headers: &HeaderMap) -> Vec<String> {
         let flows: Vec<_> = pairs(headers).filter(|(name, _)| name.starts_with(&self.name)).collect();
         let mut bytes = 0;
@@ -58,18 +60,19 @@ impl Cookie {
         old.map(|(name, _)| Cookie { name: name.to_owned(), ..*self }.clear()).collect()
     }
 
-    /// Like `set`, for any text.
+    /// Like `set`, but encodes the value as base64, so that it can be any text.
     pub(super) fn set_text(&self, text: &str) -> String {
         self.set(&URL_SAFE_NO_PAD.encode(text))
     }
 
-    /// What `set_text` stored, or an empty text.
+    /// Returns the text that `set_text` stored, or an empty string.
     pub(super) fn read_text(&self, headers: &HeaderMap) -> String {
         let bytes = self.read(headers).and_then(|value| URL_SAFE_NO_PAD.decode(value).ok());
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// The cookie's value. If the name occurs twice, another host may have planted one of them, so both are ignored.
+    /// The cookie's value. If two cookies have this name, another host may have planted one of them, so both are
+    /// ignored.
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
         let mut values = pairs(headers).filter_map(|(name, value)| (name == self.name).then_some(value));
         let value = values.next().filter(|value| !value.is_empty())?;
@@ -120,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_cookie_of_the_exact_name_is_read() {
+    fn a_cookie_is_read_only_if_its_exact_name_occurs_once() {
         for (line, expected) in [
             ("a=é; __Host-reeve_session=s; b", Some("s")),
             ("reeve_session=s", None),

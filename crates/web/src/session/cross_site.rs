@@ -4,8 +4,8 @@
 
 use http::{HeaderMap, Method};
 
-/// Whether a request is allowed. A change must come from our own pages. Other sites may link to a page, but not fetch
-/// or embed it.
+/// Whether a request is allowed. A request that changes something must come from the console's own pages. Other sites
+/// may link to a page, but not fetch or embed it.
 pub(super) fn is_allowed(method: &Method, headers: &HeaderMap, own_origin: &str) -> bool {
     let is_read = *method == Method::GET || *method == Method::HEAD;
     match (header(headers, "sec-fetch-site"), header(headers, "origin")) {
@@ -21,7 +21,7 @@ pub(super) fn is_page_load(headers: &HeaderMap) -> bool {
     matches!(header(headers, "sec-fetch-mode"), None | Some(b"navigate"))
 }
 
-/// Whether another site started the request, so that the browser held back the session's cookie.
+/// Whether another site started the request. The browser does not send the session cookie with such a request.
 pub(super) fn is_from_other_site(headers: &HeaderMap) -> bool {
     matches!(header(headers, "sec-fetch-site"), Some(b"cross-site"))
 }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_pages_make_changes_and_other_sites_may_only_link() {
+    fn other_sites_may_link_to_a_page_but_not_fetch_it_or_make_changes() {
         const OWN: &str = "https://reeve.example";
         for (method, site, dest, origin, expected) in [
             (Method::POST, "same-origin", "document", "null", true),

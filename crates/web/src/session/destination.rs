@@ -6,16 +6,17 @@ use url::form_urlencoded;
 
 use super::{SIGN_IN_PAGE, parameter};
 
-/// The maximum length. Once encoded in a redirect or a cookie, it must fit the 4 kB that nginx allows for response
-/// headers.
+/// The maximum length of a destination. A destination is encoded into a redirect or a cookie, and nginx allows only 4
+/// kB for response headers.
 const BYTES_MAX: usize = 800;
 
-/// A path on this site, with its query. The default is the overview.
+/// A path on this site, with its query. The default is `/`, the overview page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Destination(Option<String>);
 
 impl Destination {
-    /// Returns the default for any text that could redirect to another site, or start another sign-in.
+    /// Parses a path. Returns the default destination if the text could redirect to another site or start another
+    /// sign-in.
     pub fn parse(text: &str) -> Destination {
         let path = text.split('?').next().unwrap_or_default();
         let first = path.strip_prefix('/').and_then(|rest| rest.split('/').next());
@@ -46,8 +47,9 @@ impl Destination {
         format!("{url}{separator}next={next}")
     }
 
-    /// An HTML page that forwards to the destination. After an HTTP redirect, the navigation would still count as
-    /// cross-site, and the browser would not send the `SameSite=Strict` cookie.
+    /// An HTML page that forwards to the destination. An HTTP redirect would not work for a browser that arrives from
+    /// another site: the redirected request still counts as cross-site, so the browser would omit the
+    /// `SameSite=Strict` cookie.
     pub(super) fn page(&self) -> Html<String> {
         let url = self.as_str().replace('&', "&amp;");
         Html(format!(
@@ -62,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_page_of_this_site_is_kept() {
+    fn only_a_page_of_this_site_is_accepted_as_a_destination() {
         let page = "/audit?person=a%40b.example&since=2h";
         let uri = Destination::parse(page).after("/sign-in?notice=ended").parse().unwrap();
         assert_eq!(Destination::from_query(&uri).as_str(), page);

@@ -33,9 +33,10 @@ use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 
 /// The console's page for people who are not signed in. Its query may hold a [`Notice`].
 pub const SIGN_IN_PAGE: &str = "/sign-in";
-/// Starts single sign-on. Use a link, not a form: the content security policy blocks a form that leads to another site.
+/// Starts single sign-on. Point to this path with a link, not a form, because the content security policy blocks a
+/// form that redirects to another site.
 pub const SSO_PATH: &str = "/session/sso";
-/// Where the identity provider sends the browser back to.
+/// The path to which the identity provider redirects the browser after sign-in.
 pub const CALLBACK_PATH: &str = "/session/callback";
 /// Opens a sign-in link, whose secret is the parameter `code`.
 pub const LINK_PATH: &str = "/session/link";
@@ -44,7 +45,7 @@ pub const SIGN_OUT_PATH: &str = "/session/sign-out";
 /// Where the identity provider posts a logout token.
 const BACK_CHANNEL_PATH: &str = "/session/back-channel-logout";
 
-/// What the session routes and the [`SignedIn`] extractor need. Cheap to clone.
+/// The state for the session routes and the [`SignedIn`] extractor. Cheap to clone.
 #[derive(Clone)]
 pub struct Sessions {
     gateway: Gateway,
@@ -65,7 +66,7 @@ impl Sessions {
         self.offers_sso
     }
 
-    /// The session that a request presents, not yet verified. A request from another site is refused.
+    /// Reads the request's session cookie, without verifying it. Fails if the cross-site check refuses the request.
     pub fn credential(&self, method: &Method, headers: &HeaderMap) -> Result<Credential, Rejection> {
         if !cross_site::is_allowed(method, headers, &self.origin) {
             return Err(Rejection::CrossSite);
@@ -94,15 +95,15 @@ pub fn router(sessions: Sessions) -> Router {
         .with_state(sessions)
 }
 
-/// Extracts the person behind a request, after the cross-site check. The router's state must provide [`Sessions`].
+/// Extracts the person who sent a request, after the cross-site check. The router's state must provide [`Sessions`].
 ///
-/// A page load or a POST postpones the idle limit. A script's GET does not, so an unattended page does not keep its
-/// session alive.
+/// A page load or a POST resets the session's idle timeout. A GET from a script does not, so an unattended page cannot
+/// keep its session alive.
 #[derive(Clone, Debug)]
 pub struct SignedIn {
-    /// For `Gateway::channel`. The registry checks the session again on every call.
+    /// The caller to pass to `Gateway::channel`. The registry checks the session again on every call.
     pub caller: WebCaller,
-    /// Who is signed in, with which role, and until when.
+    /// The signed-in person, their role, and the session's expiry.
     pub session: v1::Session,
 }
 
@@ -141,11 +142,11 @@ where
 /// Why a request is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// Another site made the browser send it: 403.
+    /// Another site made the browser send the request. The status is 403.
     CrossSite,
-    /// A page load without a valid session, which is redirected to the sign-in page.
+    /// A page load has no valid session. The browser is redirected to the sign-in page.
     SignIn(Option<Notice>, Destination),
-    /// A script's request without a valid session: 401, or 503 if the session could not be checked.
+    /// A script's request has no valid session. The status is 401, or 503 if the session could not be checked.
     Script(Option<Notice>),
 }
 
@@ -167,7 +168,7 @@ impl IntoResponse for Rejection {
     }
 }
 
-/// Why a person is on the sign-in page. It travels as the query parameter `notice`.
+/// Why a person was sent to the sign-in page. The page receives this reason in the query parameter `notice`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// The session has expired or was ended.
@@ -224,7 +225,7 @@ impl Notice {
         format!("{SIGN_IN_PAGE}?notice={}", self.as_str())
     }
 
-    /// The notice for an error. Any error except a rate limit or an outage gives the notice passed as `refused`.
+    /// The notice for an error. Rate limits and outages have their own notices. For any other error, returns `refused`.
     fn of(status: &Status, refused: Notice) -> Notice {
         match error::info(status).reason {
             Reason::RateLimited => Notice::RateLimited,

@@ -11,7 +11,8 @@ use reeve_proto::v1;
 use super::{Destination, Notice, Rejection, Sessions, cookie, cross_site, parameter};
 use crate::gateway::Credential;
 
-/// Serves the sign-in page. `draw` gets the reason for which single sign-on just failed, or an empty text.
+/// Serves the sign-in page, which `draw` renders. If single sign-on has just failed, the string passed to `draw` is
+/// the reason. Otherwise the string is empty.
 pub(crate) fn sign_in_page(
     sessions: &Sessions,
     uri: &Uri,
@@ -19,8 +20,8 @@ pub(crate) fn sign_in_page(
     draw: impl FnOnce(Option<Notice>, &str, &Destination) -> Response,
 ) -> Response {
     let (notice, destination) = (Notice::from_query(uri.query()), Destination::from_query(uri));
-    // The browser omits the session cookie on a cross-site request. Forward through a page, so that the next request
-    // carries it.
+    // The person may already be signed in, because the browser omits the session cookie on a cross-site request.
+    // Return a page that forwards to the destination, so that the next request carries the cookie.
     if notice.is_none() && cross_site::is_from_other_site(headers) {
         return destination.page().into_response();
     }
@@ -149,7 +150,8 @@ fn sso_failed(sessions: &Sessions, status: &tonic::Status, destination: Destinat
     with_cookies(vec![cookie], Rejection::SignIn(Some(notice), destination))
 }
 
-/// The URL or the cookies hold secrets, so the response is not cached and its URL is not sent as a referrer.
+/// Adds cookies to a response. Because the URL or the cookies hold secrets, it also forbids the browser to cache the
+/// response or to send the URL as a referrer.
 fn with_cookies(cookies: Vec<String>, response: impl IntoResponse) -> Response {
     let private = [(CACHE_CONTROL, "no-store"), (REFERRER_POLICY, "no-referrer")];
     let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));

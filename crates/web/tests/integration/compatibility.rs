@@ -1,4 +1,4 @@
-//! Finds the changes between two OpenAPI documents that would break a client of the first.
+//! Compares two versions of an OpenAPI document, and finds the changes that would break a client of the old version.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 /// Keys that hold only documentation.
 const PROSE: [&str; 5] = ["description", "summary", "example", "tags", "info"];
-/// Keys that narrow what a request may have.
+/// Keys that restrict which requests are valid.
 const CONSTRAINTS: [&str; 6] = ["required", "pattern", "minimum", "maximum", "maxLength", "maxItems"];
 
 /// Lists everything that `new` removes or changes, and each constraint that it adds to an existing part of the API.
@@ -19,15 +19,15 @@ pub fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
             return false;
         };
         let is_field = owner.last().is_some_and(|last| last == "properties");
-        // A required parameter is breaking if its operation already exists, even if the parameter is new. The first
-        // three steps, such as `paths /v1/me get`, name the operation.
+        // Requiring a parameter of an existing operation breaks clients, even if the parameter is new. The first
+        // three elements of the fact, such as `paths /v1/me get`, identify the operation.
         let owner = if key == "required" && fact[0] == "paths" { &fact[..3] } else { owner };
         !is_field && CONSTRAINTS.contains(&key.as_str()) && exists(owner)
     });
     removed.chain(narrowed.map(|fact| format!("added: {}", fact.join(" ")))).collect()
 }
 
-/// The path of each value, with the value as its last step. The order of lists is ignored.
+/// Flattens a document into facts. A fact is the path to a value, followed by the value. The order of lists is ignored.
 fn facts(document: &Value) -> BTreeSet<Vec<String>> {
     let mut facts = BTreeSet::new();
     collect(document, &[], &mut facts);

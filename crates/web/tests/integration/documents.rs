@@ -7,10 +7,10 @@ use tokio::process::Command;
 
 use crate::{compatibility, fixture};
 
-/// Words that are banned in names, because the protos once used them with nonstandard meanings.
+/// Words that are banned in REST names, because Reeve's internal names give them nonstandard meanings.
 const BANNED_IN_NAMES: &str = "beside door doors ends heard hears judge keeper mend nameless nobody owed patience pilot room \
     said seal sealed silent took told tried trouble turn turned unsaid untold vitals wall walls whole wish witness word";
-/// The banned words that have no ordinary use in a description either.
+/// The words that are also banned in descriptions, because they have no ordinary use there.
 const BANNED_IN_TEXT: &str = "door doors heard nameless nobody owed patience told unsaid untold vitals walls";
 
 #[test]

@@ -15,7 +15,7 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The folder of the tools for `node` or `python`.
+/// Returns the folder that holds the test tools for `language`, which is `node` or `python`.
 pub async fn tools(language: &str) -> Result<PathBuf> {
     let folder = run(Command::new(root().join("scripts/rest-tools.sh")).arg(language)).await?;
     Ok(folder.trim().into())
@@ -68,7 +68,7 @@ impl Rest {
         Rest::new(&fleet.node(1)?.web_url(), Path::new(""), &token)
     }
 
-    /// `ca` is the file of the only certificates to trust.
+    /// The client trusts only the certificates in the file `ca`.
     pub fn new(url: &str, ca: &Path, token: &str) -> Result<Rest> {
         let builder = reeve_storage::http_client::builder(&url.parse()?, ca, TIMEOUT);
         Ok(Rest {
@@ -93,7 +93,7 @@ impl Rest {
         }
     }
 
-    /// The response's JSON, if it has this status.
+    /// Sends a request, and returns the response's JSON. Fails unless the response has this status.
     pub async fn expect(&self, status: u16, line: &str, body: Value) -> Result<Value> {
         let answer = send(self.request(line, &body)).await?;
         answer.json(status).context(line.to_owned())
@@ -103,7 +103,7 @@ impl Rest {
         self.expect(200, &format!("GET {path}"), Value::Null).await
     }
 
-    /// Waits until the operation of a response is done.
+    /// Waits until the operation in the response `started` is done.
     pub async fn finish(&self, started: &Value) -> Result<()> {
         let path = format!("/v1/operations/{}/wait?timeout=5s", text(&started["operation"]["id"]));
         until("the operation to be done", TIMEOUT, async || {

@@ -76,7 +76,7 @@ async fn the_operators_certificate_is_reloaded(fleet: &Fleet, admin: &Rest, dir:
     assert_eq!(read_until_closed(TcpStream::connect(address).await?).await?, "");
     drop(open);
 
-    // Each client is new, so that it resumes no TLS session and trusts only the file's current content.
+    // Create a new client each time, so that it cannot resume a TLS session and trusts only the current `web.crt`.
     serves(&client()?).await?;
     std::fs::write(dir.join("web.key"), "half of a renewal")?;
     serves(&client()?).await?;

@@ -103,7 +103,8 @@ async fn tokens_have_the_rights_of_their_role(fleet: &Fleet, admin: &Rest) -> Re
     Ok(())
 }
 
-/// The request is refused by the handler, which proves that it passed admission without a credential.
+/// The error comes from the handler. That proves that the request, which has no credential, got past the admission
+/// middleware.
 async fn a_join_token_needs_no_api_token(admin: &Rest) -> Result<()> {
     let refused = admin.with_token("").expect(400, "POST /v1/enrollments", json!({})).await?;
     assert_eq!(refused["error"]["reason"], "BAD_FIELD", "{refused}");

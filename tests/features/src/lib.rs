@@ -2,4 +2,4 @@
 //!
 //! Cargo enables dependency features based on the selected packages. `-p reeve-cli` alone would enable fewer features
 //! than a workspace build, and so recompile most dependencies. To prevent that, `scripts/cargo.sh` always selects this
-//! crate too. It has no tests, so selecting it builds nothing extra.
+//! crate too. This crate has no tests, so selecting it builds nothing extra.

@@ -23,8 +23,8 @@ pub struct Case {
     expect: Expect,
 }
 
-/// The expected response or error. `fields` lists all invalid fields of an error; the rest is compared by the rules of
-/// `matching`.
+/// The expected response or error. For an error, `fields` must list every request field that the error reports as
+/// invalid. The other parts are compared by the rules of the module `matching`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Expect {
@@ -94,8 +94,8 @@ fn filled(value: &Value, known: &Map<String, Value>) -> Result<Value> {
     })
 }
 
-/// Substitutes a `${name}`. A string that is only the placeholder takes the value's JSON type; otherwise the value must
-/// be a string.
+/// Replaces a `${name}` placeholder with its value. If `text` is nothing but the placeholder, the value may have any
+/// JSON type. If the placeholder is part of a longer text, the value must be a string.
 fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     let Some((before, rest)) = text.split_once("${") else {
         return Ok(text.into());
@@ -111,8 +111,8 @@ fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     Ok(format!("{before}{value}{after}").into())
 }
 
-/// The differences between a program's result and the case. The paths in `seen["untold"]`, which the program cannot
-/// report, are skipped.
+/// Compares a client program's result with the case's expectation, and returns the differences. The program lists the
+/// JSON paths that it cannot report in `seen["untold"]`, and those paths are skipped.
 pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     let expect = &case.expect;
     let mut expected = serde_json::json!({"code": expect.code});
@@ -130,7 +130,7 @@ pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     differences(&expected, Some(seen))
 }
 
-/// Removes the part at a JSON pointer from the expectation, if it exists.
+/// Removes the value at the JSON pointer `path` from `expected`. Does nothing if there is no such value.
 fn forget(expected: &mut Value, path: &str) {
     let (whole, part) = path.rsplit_once('/').unwrap_or_default();
     if let Some(Value::Object(parts)) = expected.pointer_mut(whole) {

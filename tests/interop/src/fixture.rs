@@ -16,7 +16,8 @@ use serde_json::{Map, Value, json};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CLAIMS_MAX: usize = 1_000;
 
-/// Three nodes, two regions, their tenants, and the identities that resolve them.
+/// A fleet with three nodes, two regions and the tenants below. It also has client identities for resolving those
+/// tenants.
 ///
 /// | Tenant | State |
 /// |---|---|
@@ -41,7 +42,7 @@ impl TestFleet {
         TestFleet::start_with(|builder| builder).await
     }
 
-    /// Starts it with additional schemas, regions or settings.
+    /// Starts the fleet with additional schemas, regions or settings.
     pub async fn start_with(adjust: impl FnOnce(Builder) -> Builder) -> Result<TestFleet> {
         let frequent_checks: toml::Table = toml::from_str("[health]\nevery_s = 1\n")?;
         let builder = Fleet::builder()
@@ -70,7 +71,8 @@ impl TestFleet {
         self.fleet.addresses().join(",")
     }
 
-    /// A folder with a folder for each identity: `client.crt`, `client.key`, `root.crt`.
+    /// The folder that has one subfolder per identity. Each subfolder contains `client.crt`, `client.key` and
+    /// `root.crt`.
     pub fn identities(&self) -> &Path {
         self.identities.path()
     }
@@ -176,7 +178,8 @@ impl TestFleet {
         Ok(std::fs::write(folder.join("root.crt"), enrolled.root_pem)?)
     }
 
-    /// Waits until every node has applied the setup, so that all give the same responses.
+    /// Waits until every node has applied the setup, so that all nodes give the same responses. Then records the
+    /// remaining placeholder values.
     async fn learn(&mut self) -> Result<()> {
         let request = GetTenantRequest { tenant: "cho-ray".to_owned(), read: None };
         let found = self.fleet.api().tenants().get_tenant(patiently(request)).await?.into_inner();
@@ -201,7 +204,8 @@ impl TestFleet {
     }
 }
 
-/// A request for a tenant with one claim of each kind. The slug is always a claim.
+/// A request to create a tenant with one claim of each kind. The request lists no slug claim, because a tenant's slug
+/// is always a claim.
 fn order(slug: &str, region: &str) -> CreateTenantRequest {
     let mut order = tenants::order(slug, &format!("{slug}.example"), region, "ehr");
     for (kind, key) in [

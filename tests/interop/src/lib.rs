@@ -6,9 +6,9 @@
 //!                         └─► node/contract.js      likewise        ─► matching: one comparison for all
 //! python/live.py, node/live.js ─► program ─► watch_check: a service under load while the leader is killed
 //! ```
-//! The programs in `python` and `node` use nothing but the protos, as a client for another language would. The docs
-//! show `example.rs` and the Python modules. The packages in `clients/` have their own contract, in
-//! `tests/integration/packages`.
+//! The programs in `python` and `node` use only the protos, just as a client written in another language would. The
+//! docs use `example.rs` and the Python modules as examples. The client packages in `clients/` have separate contract
+//! tests, in `tests/integration/packages`.
 
 mod cases;
 pub mod example;

@@ -1,4 +1,5 @@
-//! A flood of calls slows only its sender: the leader stays, and other clients' changes are acknowledged.
+//! A flood of calls slows down only the client that sends it. The Raft leader does not change, and other clients'
+//! changes are still acknowledged.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -22,13 +23,13 @@ const WRITES: usize = 40;
 const REFUSED_MIN: u64 = 500;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Runs one flood at a time, because each uses the whole machine.
+/// Makes the tests run one at a time, because each flood loads the entire machine.
 static SERIAL: Mutex<()> = Mutex::const_new(());
 /// The limit for a node's resident memory during a flood.
 const RESIDENT_MAX: u64 = 512 << 20;
 
-/// Reads the cluster from any node that answers. The flooded node may not answer: the admin has the same address as the
-/// flooder, so the admin's new connection queues behind the flooder's.
+/// Reads the cluster's status from any node that answers. The flooded node might not answer, because the admin and the
+/// flooder have the same address. The admin's new connection therefore queues behind the flooder's connections.
 async fn cluster(admin: &Api) -> Result<GetClusterResponse> {
     until("a node to answer an admin", TIMEOUT, async || {
         let mut request = Request::new(GetClusterRequest::default());
@@ -91,9 +92,9 @@ async fn play(fleet: &Fleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_stays_and_serves_others_while_one_client_floods_it() -> Result<()> {
+async fn leader_keeps_its_role_and_serves_other_clients_while_one_client_floods_it() -> Result<()> {
     let _lock = SERIAL.lock().await;
-    // Use the WAN profile, because other tests share the cores and may delay a heartbeat.
+    // Use the WAN profile for its longer Raft timeouts. Other tests share the cores and may delay a heartbeat.
     let fleet = registry().node_env("REEVE_REGISTRY_RAFT__PROFILE", "wan").start().await?;
     play(&fleet).await?;
     fleet.shutdown().await
@@ -115,7 +116,7 @@ async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Resu
     .await?;
     fleet.node(dead)?.kill9()?;
     let new_leader = fleet.leader().await?.id();
-    ensure!(new_leader != dead, "node {new_leader} leads although it is dead");
+    ensure!(new_leader != dead, "node {new_leader} is reported as the leader although it was killed");
     until("a change under the new leader", TIMEOUT, async || {
         fleet.token(Role::Service, "under-the-heir", "", &[]).await.map(Some)
     })
@@ -131,8 +132,8 @@ async fn leader_is_elected_while_one_client_floods_the_remaining_nodes() -> Resu
     fleet.shutdown().await
 }
 
-/// Shows why consensus has its own thread, by running without it. The mutant makes calls block their thread, so that
-/// the result depends on the flood and not on the machine's speed.
+/// Runs the nodes without a dedicated consensus thread, to show why that thread is needed. The injected bug makes each
+/// call block its worker thread, so that the result depends on the flood and not on the machine's speed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_delays_heartbeats() -> Result<()> {
     let _lock = SERIAL.lock().await;

@@ -1,4 +1,5 @@
-//! A change is applied once, however often its request id is retried and whichever responses are lost.
+//! A change is applied only once, even if responses are lost and the client retries many times with the same request
+//! id.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ const REGIONS: usize = 60;
 const FAULTS: [Fault; 3] =
     [Fault::Kill(KillTarget::Leader), Fault::Pause(NodeRole::Leader), Fault::Isolate(NodeRole::Leader)];
 const HURT: Duration = Duration::from_millis(900);
-/// The first timeout, which is so short that many responses are lost. It grows with each attempt, so that a slow
-/// machine finishes too.
+/// The timeout of the first attempt. It is so short that many responses are lost. The timeout grows with each attempt,
+/// so that the test also finishes on a slow machine.
 const IMTIMEOUT: Duration = Duration::from_millis(40);
 const MORE: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends one request to the nodes in turn until it has succeeded twice. It must never fail with ALREADY_EXISTS.
+/// Sends the same request to one node after another until it has succeeded twice. The request must never fail with
+/// ALREADY_EXISTS.
 async fn create(apis: &[Api], name: &str) -> Result<()> {
     let order = CreateRegionRequest {
         request_id: request_id(),
@@ -51,7 +53,7 @@ async fn create(apis: &[Api], name: &str) -> Result<()> {
     tokio::time::timeout(TIMEOUT, asking).await.with_context(|| format!("{name} was never created"))?
 }
 
-/// Creates regions while faults hit the leader, and then counts them.
+/// Creates regions while faults hit the leader, and then counts the regions.
 async fn play(world: &mut ChaosFleet) -> Result<()> {
     let apis: Vec<Api> = world.fleet.nodes().iter().map(|node| node.api()).collect();
     let making = async {

@@ -1,4 +1,5 @@
-//! Checks every invariant after faults under a tenant workload, and that each detects its mutants.
+//! Injects faults during a tenant workload, and then checks every invariant. Also verifies that each check detects its
+//! mutants, which are deliberate violations of the invariant.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -83,7 +84,8 @@ async fn planted(fleet: &Fleet, history: &History) -> Result<()> {
     Ok(())
 }
 
-/// Creates tenants that exist for the whole run, and whose services must never fail.
+/// Creates the tenants that exist for the entire run. Services use these tenants during the faults, and must never get
+/// an error.
 async fn anchors(fleet: &Fleet, recorder: &Recorder) -> Result<Vec<String>> {
     let stories: Vec<_> =
         (0..ANCHORS).map(|n| TenantLifecycle::new(fleet.api(), recorder, "anchor", n)).collect();

@@ -1,4 +1,4 @@
-//! A restarted node that reaches no peer serves only responses that are flagged as stale.
+//! A restarted node that cannot reach any peer flags all of its responses as stale.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use reeve_local::{Fleet, Node, ProxyMode, fake_agent, tenants, until};
 use tonic::{Code, Request, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A short timeout for reads that need other nodes. Local reads get a long one, so that they succeed on a slow machine.
+/// A short timeout for reads that need other nodes. Local reads use the longer `ISOLATED_TIMEOUT`, so that they also
+/// succeed on a slow machine.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 const ISOLATED_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -53,7 +54,7 @@ async fn read_freshness(node: &Node, level: Level) -> Result<Freshness, Status> 
     Ok(answer.freshness.unwrap_or_default())
 }
 
-/// Checks that a new watch delivers only stale bookmarks before it is refused.
+/// Checks that the node ends a new watch with an error, and sends nothing but stale bookmarks before that error.
 async fn watch(node: &Node, after_revision: u64) -> Result<()> {
     let request = WatchRequest { after_revision, ..Default::default() };
     let began = node.api().resolver().watch(request).await;
@@ -111,7 +112,7 @@ async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<
     let known = resolve(node, Level::Linearizable(Default::default())).await?;
     ensure!(!known.stale && known.staleness.is_some(), "before the restart: {known:?}");
 
-    // Restart it with all links to other nodes cut. Clients still reach it.
+    // Cut all of the node's links to other nodes, and restart it. Clients can still reach it.
     node.kill9()?;
     let (out, back) = (format!("n{}->", node.id()), format!("->n{}", node.id()));
     let hops = fleet.hops();
@@ -125,7 +126,7 @@ async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<
         Ok(Some(read_freshness(node, Level::Stale(Default::default())).await?))
     })
     .await?;
-    ensure!(first.stale && first.staleness.is_none(), "its first answer: {first:?}");
+    ensure!(first.stale && first.staleness.is_none(), "the node's first answer: {first:?}");
     let mut answered = 0;
     for level in levels(first.revision) {
         for response in [read_freshness(node, level).await, resolve(node, level).await] {
@@ -143,7 +144,7 @@ async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<
                             ensure!(silent.contains(&status.code()), "{level:?}: {status}");
                         }
                         ErrorReason::NoLeader | ErrorReason::NotCaughtUp => {}
-                        // A refusal is a response too, and must be flagged.
+                        // A refusal is also a response, so it must be flagged as stale too.
                         ErrorReason::TenantNotFound | ErrorReason::TenantNotServing => {
                             answered += 1;
                             let flag = info.metadata.get("stale").map(String::as_str);
@@ -166,6 +167,6 @@ async fn responses_before_a_node_has_recovered_are_flagged_as_stale() -> Result<
     })
     .await?;
     let listed = until("a listing", TIMEOUT, async || list(node).await).await?;
-    ensure!(listed >= known.revision, "it lists revision {listed}");
+    ensure!(listed >= known.revision, "the node's listing is at revision {listed}");
     fleet.shutdown().await
 }

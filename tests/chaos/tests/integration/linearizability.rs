@@ -16,9 +16,9 @@ use reeve_chaos::violation::is_broken;
 use reeve_local::Builder;
 
 const SEED: u64 = 7;
-/// The number of plain faults to draw with the seed. The scenarios cover all of them.
+/// How many faults the test picks at random from `PLAIN`. The tests in `scenarios.rs` cover every fault in that list.
 const FAULTS: usize = 9;
-/// The maximum number of rounds for detecting a mutant that shows only by chance.
+/// The maximum number of rounds for detecting an injected bug. Some bugs have a visible effect only by chance.
 const ROUNDS_MAX: u64 = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,8 +35,8 @@ async fn registers_stay_linearizable_under_faults() -> Result<()> {
     world.shutdown().await
 }
 
-/// A round like those of `make chaos`, with faults that no other test combines. They are listed instead of drawn, so
-/// that the test's duration and meaning do not change when new faults are added.
+/// Runs one round as `make chaos` does, with faults that no other test combines. The faults are fixed instead of
+/// random, so that adding a new kind of fault does not change what this test checks or how long it takes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registers_stay_linearizable_in_a_round_with_a_flipped_bit_and_an_upgrade() -> Result<()> {
     let faults = [

@@ -1,4 +1,5 @@
-//! Backups to S3 over TLS survive leaders killed or paused during an upload, and temporarily wrong keys.
+//! Tests registry backups to S3 over TLS. Backups must continue after the leader is killed or paused during an upload,
+//! and after a wrong S3 key is corrected.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const KEEP: usize = 3;
 const WRONG: &str = "the-key-of-another-store";
 
-/// With the maximum labels, this many tenants exceed 8 MiB, so their backup is uploaded in two parts.
+/// Enough tenants to make the backup larger than 8 MiB, so that it is uploaded in two parts. Each tenant gets as much
+/// label data as is allowed.
 const MANY: usize = 640;
 
 /// A fleet, and the store that its backups go to.
@@ -53,7 +55,7 @@ impl BackupFixture {
         Ok(all.into_iter().filter(|name| name.ends_with(end)).collect())
     }
 
-    /// Waits until a backup is stored that is newer than those in `before`.
+    /// Waits until the store has a backup that is newer than all backups in `before`.
     async fn one_more(&self, before: &BTreeSet<String>) -> Result<()> {
         until("one more backup", TIMEOUT, async || {
             let newest = self.named(".kept")?.pop_last();
@@ -110,7 +112,7 @@ async fn node_stats(node: &Node) -> Result<Vitals> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn next_leader_stores_the_backup_that_a_killed_one_had_begun() -> Result<()> {
+async fn next_leader_stores_the_backup_after_the_leader_is_killed_during_the_upload() -> Result<()> {
     let ground = BackupFixture::start(1_000).await?;
     ground.one_more(&BTreeSet::new()).await?;
     ground.fleet.token(Role::Service, "kept", "", &[]).await?;
@@ -136,7 +138,7 @@ async fn next_leader_stores_the_backup_that_a_killed_one_had_begun() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_dies_between_two_parts_leaves_nothing_behind() -> Result<()> {
+async fn a_leader_that_dies_during_a_multipart_upload_leaves_nothing_behind() -> Result<()> {
     let ground = BackupFixture::start(5_000).await?;
     fill(&ground.fleet).await?;
     let rule = Rule::each("PUT", "partNumber=2", Fault::Stall { after: 1_000 });
@@ -183,7 +185,7 @@ async fn paused_leader_that_resumes_its_upload_overwrites_no_backup() -> Result<
         .await?;
     let old = ground.fleet.leader().await?;
     old.pause();
-    // The new leader stores the backup for the same period, and then the old one resumes its upload.
+    // The new leader stores the backup for the same period, and then the old leader resumes its upload.
     ground.one_more(&ground.named(".kept")?).await?;
     old.resume();
     until("the old leader to see that the backup exists", TIMEOUT, async || {

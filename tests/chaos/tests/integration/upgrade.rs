@@ -1,6 +1,6 @@
-//! A rolling upgrade loses nothing, and new commands wait until every node supports them.
+//! A rolling upgrade loses no data, and the registry refuses new kinds of commands until every node supports them.
 //!
-//! A node that does not support the cluster version stops.
+//! If a node's program does not support the cluster version, the node exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -66,7 +66,7 @@ async fn rolling_upgrade_loses_nothing_and_new_commands_wait_for_the_last_node()
         ended?;
     }
     while let Some(rose_early) = watching.join_next().await {
-        ensure!(!rose_early?, "the version rose while an old node was left");
+        ensure!(!rose_early?, "the cluster version rose while a node still ran the old release");
     }
     let played = RunHistory { seen: registers.end(&fleet).await?, glances: registers.glances() };
     played.verify()?;
@@ -104,7 +104,7 @@ async fn old_program_is_rejected_after_the_cluster_version_rises() -> Result<()>
     node.set_env(RELEASE, &OLD.to_string());
     let at_new = at_new();
     let why = [at_new.as_str(), PROGRAM, "install the program"];
-    // Start it twice: the error must be the same, and its folder must not be harmed.
+    // Start the old program twice. It must exit with the same error both times, and must not damage the node's folder.
     for _ in 0..2 {
         node.start()?;
         gives_up(node, &why).await?;
@@ -126,7 +126,7 @@ async fn old_program_is_rejected_after_the_cluster_version_rises() -> Result<()>
 
 /// The log entry that raised the version is compacted, so the node learns the version from its snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_program_is_also_stopped_by_a_snapshots_version() -> Result<()> {
+async fn old_program_also_exits_when_it_reads_the_new_version_from_a_snapshot() -> Result<()> {
     let settings = toml::toml! {
         [raft]
         snapshot_entries = 20
@@ -150,14 +150,15 @@ async fn old_program_is_also_stopped_by_a_snapshots_version() -> Result<()> {
     gives_up(node, &[&at_new(), "install the program"]).await?;
     ensure!(
         !std::fs::read_dir(&snapshots)?.any(|file| file.is_ok_and(|file| file.path().extension().is_some())),
-        "a good snapshot was set aside"
+        "the node set a valid snapshot aside as damaged"
     );
     change(&fleet, 3, NEW).await?;
     same_everywhere(&fleet).await?;
     fleet.shutdown().await
 }
 
-/// A node catches up from a snapshot twice: at the oldest cluster version, and after the upgrade to this program's.
+/// A node catches up from a snapshot twice: first at the oldest cluster version, and then at the newest version that
+/// this build supports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_installed_before_and_after_the_version_rises() -> Result<()> {
     let current = reeve_domain::Versions::KNOWN.max;
@@ -205,12 +206,13 @@ async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Makes the third node fall behind the others' logs, install their snapshot, and restart from it. Returns its cluster
-/// version.
+/// Makes node 3 fall so far behind that it must install a snapshot from the leader. Then restarts the node from that
+/// snapshot, and returns the node's cluster version.
 async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
     const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
     let node = fleet.node(3)?;
-    // The others purge their logs only after a background snapshot, so repeat with more writes if needed.
+    // The other nodes purge their logs only after a snapshot, which they take in the background. Until then, node 3
+    // can catch up from the log, so repeat with more writes if needed.
     for writes in (1..).map(|time| 60 * time) {
         node.stop().await?;
         for _ in 0..writes {
@@ -254,7 +256,8 @@ async fn check_catches_injected_bug_that_serves_stale_reads() -> Result<()> {
     fleet.shutdown().await
 }
 
-/// The version check must detect a leader that raises the cluster version before the others support it.
+/// The version check must detect a leader that raises the cluster version before the other nodes support the new
+/// version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "raise_alone").start().await?;
@@ -284,7 +287,8 @@ async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()
     fleet.shutdown().await
 }
 
-/// Shows what the version gate prevents: two nodes of the new release commit an entry that the third cannot read.
+/// Disables the version gate to show why it is needed. Without the gate, two upgraded nodes commit a log entry that
+/// the third node cannot read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_stops_at_an_unknown_command_and_continues_once_upgraded() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "skip_version_gate").start().await?;

@@ -1,6 +1,7 @@
-//! Runs the services of `deploy/compose/compose.yaml`, except Grafana, in sandboxes, for tests that change them.
+//! Runs the services of `deploy/compose/compose.yaml` in sandboxes, so that a test can change a service before it
+//! starts. Grafana is left out.
 //!
-//! `containers.rs` tests the file itself, with a container engine.
+//! `containers.rs` tests the unchanged compose file with a real container engine.
 
 use std::path::Path;
 use std::process::Command;
@@ -54,12 +55,12 @@ pub fn with_stack(
 }
 
 fn define(container: &mut Container, name: &str, service: &Value, stack: &Containers<'_>) -> Result<()> {
-    // Without `hostname`, Docker generates one.
+    // If a service sets no `hostname`, Docker generates a host name. Imitate that.
     let hostname = service["hostname"].as_str().map_or(format!("{name}-3f9a"), str::to_owned);
     container.names = vec![hostname, name.to_owned()];
     container.command = [strings(&service["entrypoint"]), strings(&service["command"])].concat();
     container.probe = strings(&service["healthcheck"]["test"]).into_iter().skip(1).collect();
-    // Other programs share this disk, so allow little free space.
+    // Lower the agent's minimum of free disk space, because other programs may fill this machine's disk.
     container.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
     for (key, value) in service["environment"].as_object().into_iter().flatten() {
         container.env.push(format!("{key}={}", text(value)));

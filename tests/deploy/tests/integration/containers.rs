@@ -1,4 +1,5 @@
-//! Follows `docs/guides/containers.md` with the real image and compose file. No read or login is retried.
+//! Follows `docs/guides/containers.md` with the real image and compose file. Every login to a tenant's database and
+//! every read from it must succeed on the first attempt.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ use crate::fixture::containers::STATE;
 use crate::fixture::engine::Engine;
 use crate::fixture::{list, replicated, repo, text, three_voters, wait};
 
-/// The guide's `up`, with the images that the engine already has.
+/// The guide's `docker compose up` command, changed to use only the images that the engine already has.
 const UP: &str = "up --detach --wait --wait-timeout 300 --no-build --pull never";
 
 #[test]
@@ -61,7 +62,8 @@ fn the_guide_works_through_a_killed_primary_and_a_full_restart() -> Result<()> {
     })
 }
 
-/// Runs the guide's commands in the admin container, and returns the one that reads the row.
+/// Runs the guide's commands in the admin container. Returns the `SELECT` command, which reads back the row that the
+/// guide inserts.
 fn follow_guide(stack: &Engine) -> Result<String> {
     let guide = fs::read_to_string(repo("docs/guides/containers.md"))?.replace("\\\n", "");
     let commands: Vec<&str> =
@@ -89,7 +91,7 @@ fn check_secrets(stack: &Engine) -> Result<()> {
     Ok(())
 }
 
-/// Crashes an agent. The entrypoint must start another, and PostgreSQL must keep running.
+/// Crashes an agent. The entrypoint must start a new agent, and PostgreSQL must keep running.
 fn crash_agent(stack: &Engine, member: &str) -> Result<()> {
     let postmaster = format!("head -n 1 {STATE}/postgres/postmaster.pid");
     let before = stack.sh(member, &postmaster)?;
@@ -114,15 +116,16 @@ fn check_registry_backup(stack: &Engine) -> Result<()> {
     Ok(())
 }
 
-/// `down` in two steps, to see the exit codes and logs before the containers are removed.
+/// Runs `docker compose stop` and then `down`. In between, checks the exit codes and logs while the containers still
+/// exist.
 fn down(stack: &Engine) -> Result<()> {
     stack.compose("stop")?;
     for line in stack.compose("ps --all --format json")?.lines() {
         let container: Value = serde_json::from_str(line)?;
-        // The compose file allows SeaweedFS to be killed, so ignore its exit code.
+        // Ignore the exit code of `s3` (SeaweedFS). It stops slowly, and the compose file lets the engine kill it.
         ensure!(container["ExitCode"] == 0 || container["Service"] == "s3", "{container}");
     }
     let logs = stack.save_logs()?;
-    ensure!(!logs.contains("no_bucket"), "a node started before its bucket existed");
+    ensure!(!logs.contains("no_bucket"), "a node started before the backup bucket existed");
     stack.compose("down").map(drop)
 }

@@ -1,4 +1,5 @@
-//! Checks the deployment files with their own tools, without starting a fleet.
+//! Validates the deployment files without starting a fleet, using tools such as `systemd-analyze`, `kustomize` and
+//! `actionlint`.
 
 use std::fs;
 use std::path::Path;
@@ -37,7 +38,7 @@ fn dashboards_use_only_documented_metrics() -> Result<()> {
 }
 
 #[test]
-fn the_units_are_valid_and_hardened() -> Result<()> {
+fn the_systemd_units_are_valid_and_hardened() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let programs = reeve_local::program("reeve-agent")?.with_file_name("");
     let units = ["reeve-registry", "reeve-agent", "reeve-agent-external", "reeve-postgres-shutdown"]
@@ -129,7 +130,7 @@ fn the_workflows_pass_actionlint() -> Result<()> {
 }
 
 #[test]
-fn only_results_that_got_clearly_worse_are_reported() -> Result<()> {
+fn the_regressions_script_reports_only_results_that_got_clearly_worse() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let compare = |kind: &str, before: Value, after: Value| {
         let paths = ["before", "after"].map(|name| dir.path().join(name));

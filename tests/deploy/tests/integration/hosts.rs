@@ -1,4 +1,4 @@
-//! `reeve host invite` and `reeve host join --dir`, with plain processes on the loopback interface.
+//! Tests `reeve host invite` and `reeve host join --dir`, with plain processes on the loopback interface.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ use crate::fixture::wait;
 #[test]
 fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // Under root, PostgreSQL runs as another user.
+    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
     let admin = Admin(dir.path());
     let ports = free_ports(8)?;
@@ -94,7 +94,7 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
 struct Admin<'a>(&'a Path);
 
 impl Admin<'_> {
-    /// The exit code and the messages.
+    /// Runs a command, and returns its exit code and standard error.
     fn run(&self, words: &str) -> Result<(Option<i32>, String)> {
         let output = Command::new(program("reeve")?)
             .args(words.split(' '))

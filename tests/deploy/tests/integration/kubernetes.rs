@@ -1,4 +1,5 @@
-//! Runs the pods of the production overlay, with their own commands, settings and probes.
+//! Runs the pods of the production Kustomize overlay in sandboxes, with the commands, settings and probes from the
+//! manifests.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::fixture::{list, replicated, repo, run, strings, text, three_voters, t
 const ADMIN: &str = "reeve-admin-0";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The objects of `kustomize build`.
+/// The Kubernetes objects that `kustomize build` prints for this folder.
 pub fn build(kustomize: &Path, folder: &str) -> Result<Vec<Value>> {
     let mut command = Command::new(kustomize);
     let yaml = run(command.arg("build").arg(repo("deploy/kubernetes").join(folder)))?;
@@ -64,7 +65,7 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
         wait_healthy(&pods)?;
         pods.check_row()?;
 
-        // A power cut of eight days outlasts the certificates of nodes, agents and services.
+        // Simulate a power cut of eight days. The certificates of nodes, agents and services expire during that time.
         names.iter().for_each(|name| pods.kill(name));
         let faketime = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]))?;
         for pod in pods.defined.values_mut() {
@@ -75,7 +76,8 @@ fn pods_bootstrap_and_come_back_after_lost_volumes_and_expired_certificates() ->
         wait_healthy(&pods)?;
         pods.check_row()?;
 
-        // After losing its volume, the admin pod waits for an operator to follow the guide.
+        // After losing its volume, the admin pod waits until an operator enrolls it again. Enroll it as the guide
+        // describes.
         replace_with_empty_volume(&mut pods, ADMIN)?;
         wait("the admin pod to run", || pods.sh(ADMIN, "true"))?;
         let token = "reeve-registry --config /var/lib/reeve/registry.toml admin-token --name admin --out /tmp/admin.token >&2
@@ -124,9 +126,10 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
         known.push((text(&variable["name"]), known.iter().fold(value.to_owned(), expand)));
     }
     pod.env.extend(known.iter().map(|(key, value)| format!("{key}={value}")));
-    // Set PostgreSQL's memory explicitly. The agent normally derives it from the pod's limit, but the sandbox has none.
+    // Set PostgreSQL's memory explicitly. The agent normally derives it from the pod's limit, but the sandbox has no
+    // memory limit.
     pod.env.push("REEVE_AGENT_POSTGRES__MEMORY=256MB".to_owned());
-    // Other programs share this disk, so allow little free space.
+    // Lower the agent's minimum of free disk space, because other programs may fill this machine's disk.
     pod.env.push("REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB".to_owned());
 
     for mount in list(&container["volumeMounts"]) {
@@ -161,7 +164,8 @@ fn pod(set: &Value, ordinal: u64, pods: &Containers<'_>) -> Result<Container> {
     Ok(pod)
 }
 
-/// Gives the admin pod a service account, and an API that allows what its Role does.
+/// Gives the admin pod a service account and a fake Kubernetes API. The API allows only the requests that the pod's
+/// Role permits.
 fn serve_api(objects: &[Value], pods: &mut Containers<'_>) -> Result<Runtime> {
     let role = of_kind(objects, "Role").next().context("no Role")?;
     let (namespace, rule) = (text(&role["metadata"]["namespace"]), &role["rules"][0]);

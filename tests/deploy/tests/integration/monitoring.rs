@@ -1,4 +1,5 @@
-//! The compose file's Prometheus watches its fleet: real faults fire alerts, and every dashboard query returns data.
+//! Tests the Prometheus setup of the compose file against a running fleet. Real faults must fire their alerts, and
+//! every dashboard query must return data.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -47,7 +48,8 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
     })
 }
 
-/// Shortens every alert's `for` to five seconds. The rules' own tests cover the real durations.
+/// Shortens the `for` duration of every alert to five seconds. The unit tests of the Prometheus rules cover the real
+/// durations.
 fn shorten_alert_delays(stack: &mut Containers<'_>) -> Result<()> {
     let rules = stack.volume("rules")?;
     for entry in fs::read_dir(repo("deploy/prometheus"))? {
@@ -106,7 +108,7 @@ fn check_dashboards(stack: &Containers<'_>, began: u64) -> Result<()> {
     Ok(())
 }
 
-/// At least one sample since `began` must be a number.
+/// Checks that the query returns at least one finite sample between `began` and now.
 fn query_has_data(stack: &Containers<'_>, query: &str, began: u64) -> Result<()> {
     let (start, end) = (began.to_string(), now().to_string());
     let parameters = [("query", query), ("start", &start), ("end", &end), ("step", "5")];

@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::fixture::sandbox::{Network, Sandbox, bind, clean_env};
 use crate::fixture::{back_up_and_restore, replicated, repo, run, skip, text, three_voters, tool, wait};
 
-/// The maximum number of commands from installing the packages to the first tenant.
+/// The maximum number of `reeve` commands that the guide may need between installing the packages and having the first
+/// tenant.
 const COMMANDS_MAX: usize = 12;
 const NO_CLUSTER: &str = "/etc/postgresql-common/createcluster.d/reeve-agent.conf";
 const POSTMASTER: &str = "head -n 1 /var/lib/reeve-agent/postgres/postmaster.pid";
@@ -77,7 +78,8 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
             "systemctl restart reeve-agent",
             "dpkg --install /packages/reeve-agent_*.deb",
         ] {
-            // A starved machine can cost the primary its lease while its agent is away, so this may take several tries.
+            // On an overloaded machine, the primary's lease can expire before its agent has restarted, so this may
+            // take several tries.
             wait(&format!("PostgreSQL to outlive `{event}`"), || {
                 let index = healthy()?;
                 let (host, others) = (&hosts[index], format!("{POSTMASTER}; {GUARD}"));
@@ -160,7 +162,7 @@ fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
     let names = [format!("n{number}"), format!("n{number}.example"), format!("db{number}.example")];
     let host = network.start(&names, &options, &command)?;
     wait("systemd", || host.sh("systemctl is-active multi-user.target"))?;
-    // Container images forbid packages to restart services.
+    // Container images have a `policy-rc.d` that stops packages from restarting services. Remove it.
     host.sh("rm -f /usr/sbin/policy-rc.d")?;
     Ok(host)
 }
@@ -207,7 +209,7 @@ fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
     run(Command::new("bash").args(["-euo", "pipefail", "-c", &script])).map(drop)
 }
 
-/// A new cgroup below this process's own, for the hosts' systemd to manage.
+/// A new child of this process's cgroup. The systemd of each sandboxed host manages a cgroup inside it.
 struct Cgroup(PathBuf);
 
 impl Cgroup {

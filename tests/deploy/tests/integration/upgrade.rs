@@ -1,4 +1,5 @@
-//! A rolling upgrade from the last release's real programs, while that release's CLI and client library keep working.
+//! Tests a rolling upgrade from the real programs of the last release. The old CLI and the old client library must
+//! keep working throughout.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -17,12 +18,12 @@ use crate::fixture::{from_script, list, repo, run, three_voters, wait};
 const OLD_VERSION: u64 = 11;
 
 #[test]
-fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() -> Result<()> {
+fn a_rolling_upgrade_from_the_last_release_causes_no_failed_call_and_no_lost_write() -> Result<()> {
     let Some(old) = from_script(&mut Command::new(repo("scripts/last-release.sh")))? else {
         return Ok(());
     };
     let dir = tempfile::Builder::new().prefix("reeve-upgrade-").tempdir()?;
-    // Under root, PostgreSQL runs as another user.
+    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
     let site = Site { dir: dir.path(), old: &old, ports: free_ports(11)? };
     let mut nodes = site.start_nodes()?;
@@ -34,7 +35,7 @@ fn a_rolling_upgrade_from_the_last_release_fails_no_call_and_loses_no_write() ->
     run(&mut site.command(&old.join("reeve"), "service", &enroll))?;
     run(&mut site.command(&old.join("reeve"), "service", "service-file services.conf"))?;
 
-    // One process of the old client library, with a watch and a pool. It exits at its first error.
+    // Start a process that uses the old client library, with a watch and a pool. The process exits at its first error.
     let mut client =
         site.command(&old.join("reeve"), "service", "bench connect before.example --rounds 1000000000");
     let mut client = Client(client.stderr(File::create(dir.path().join("client.log"))?).spawn()?);
@@ -92,7 +93,7 @@ fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working()
         node.respawn()?;
         wait("the node to vote", || three_voters(&site.old_json("cluster status")?))?;
     }
-    // The renewal uses the root CA's key that the last release stored.
+    // The renewal must work with the root CA key that was stored by the last release.
     site.current("ca renew")?;
     let first = site.current_json("ca status")?["issuing"]["sha256"].clone();
 
@@ -179,7 +180,8 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     })?;
     site.create_tenant("by-the-old-agent")?;
 
-    // A scan changes a tenant's etag, which could fail the load's next change, so use a separate tenant.
+    // Use a separate tenant for the isolation scan below. A scan changes the tenant's etag, which could make the
+    // load's next `tenant set` fail.
     site.create_tenant("idle")?;
     // Stop the agent with SIGUSR1, as `systemctl restart` does. This signal leaves PostgreSQL running.
     let data_dir = site.dir.join("db/postgres");
@@ -193,7 +195,8 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     Ok(())
 }
 
-/// Changes and resolves the tenant with the old CLI, and writes a row, until it is stopped or a call fails.
+/// A loop that changes the tenant and resolves it with the old CLI, and then writes a row. The loop runs until the
+/// test stops it or a call fails.
 #[derive(Default)]
 struct Load {
     written: AtomicU64,
@@ -237,12 +240,13 @@ impl Drop for Client {
     }
 }
 
-/// All hosts, as folders. Each host runs the target of the symlink `program` in its folder.
+/// The simulated hosts. Each host is a folder, and a symlink named `program` in that folder selects the binary that
+/// the host runs.
 struct Site<'a> {
     dir: &'a Path,
     /// The folder of the last release's programs.
     old: &'a Path,
-    /// Three ports for each node, then PostgreSQL's and the agent's.
+    /// Three ports for each node, followed by PostgreSQL's port and the agent's HTTP port.
     ports: Vec<u16>,
 }
 

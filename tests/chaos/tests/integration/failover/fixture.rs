@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 pub const GROUP: &str = "vn-1";
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-/// The writers' tenant. The sampler has a separate tenant, which no test changes.
+/// The tenant that `RowWriters` writes to. `WriteSampler` uses a separate tenant, which no test changes.
 pub const TENANT: &str = "writers";
 /// Long enough for every lease from before a fault to expire, and for a failover to begin.
 pub const BEYOND_LEASE: Duration = Duration::from_millis(LEASE_MS * 3 / 2);
@@ -31,7 +31,7 @@ pub struct LoadedGroup {
     pub fleet: Fleet,
     /// The database of the writers' tenant.
     pub database: String,
-    /// The agents' `REEVE_HOLD` folder.
+    /// The folder through which the test pauses agents at a failpoint. The agents get its path in `REEVE_HOLD`.
     failpoints: TempDir,
 }
 
@@ -48,7 +48,7 @@ impl Primary {
         self.agent.name()
     }
 
-    /// Whether the PostgreSQL that was the primary still runs.
+    /// Whether the postmaster that was recorded for this primary is still running.
     pub fn is_running(&self) -> bool {
         self.agent.postgres().pid() == self.postmaster
     }
@@ -98,7 +98,7 @@ impl LoadedGroup {
         Ok(LoadedGroup { failpoints, ..LoadedGroup::load(fleet).await? })
     }
 
-    /// Starts the load on a fleet that has its tenants.
+    /// Starts the writers and the sampler. Their tenants must already be onboarded.
     pub async fn load(fleet: Fleet) -> Result<LoadedGroup> {
         let service = fleet.service_client("load", &[]).await?;
         let mut sampler = WriteSampler::new(login(&service, &domain("sampler")).await?);
@@ -131,7 +131,8 @@ impl LoadedGroup {
         self.fleet.api().groups().manage_replication(request).await.map(drop)
     }
 
-    /// Ends all faults, waits until the group is healthy, and checks both invariants.
+    /// Ends all faults and waits until the group is healthy. Then checks the invariants `one_writer_per_group` and
+    /// `acked_rows_survive`.
     pub async fn recover(&self) -> Result<Primary> {
         for node in self.fleet.nodes().iter().filter(|node| !node.is_running()) {
             node.start()?;
@@ -139,7 +140,8 @@ impl LoadedGroup {
         for member in self.wait_status("the members", |_| true).await?.members {
             self.fleet.restore_host(&member.name)?;
         }
-        // Reports from before a fault stay visible for a moment, so each attempt also queries PostgreSQL directly.
+        // The registry may still show the members' reports from before the fault, so each attempt also queries
+        // PostgreSQL directly.
         let (primary, acked, present) = until("a healthy group", 2 * TIMEOUT, async || {
             let name = self.fleet.wait_replicated(GROUP).await?.name();
             let members = self.fleet.replication(GROUP).await?.members;
@@ -184,7 +186,7 @@ impl LoadedGroup {
         self.fleet.shutdown().await
     }
 
-    /// Waits until a write that begins from now on is acknowledged, and returns its timeline.
+    /// Waits until a write that began after this call is acknowledged, and returns the timeline of that write.
     pub async fn wait_write(&self) -> Result<i32> {
         let now = Instant::now();
         until("an acknowledged write", TIMEOUT, async || {
@@ -194,7 +196,8 @@ impl LoadedGroup {
         .await
     }
 
-    /// Waits until the writers and the sampler have written on a later primary, and returns its name.
+    /// Waits until the writers and the sampler have written on a newer timeline than `old` had. Returns the name of
+    /// the new primary.
     pub async fn wait_failover(&self, old: &Primary) -> Result<String> {
         let what = format!("a successor to {}", old.name());
         let waited = until(&what, TIMEOUT, async || {
@@ -209,7 +212,7 @@ impl LoadedGroup {
         }
     }
 
-    /// Waits until any lease that is held now has expired. Fails unless this primary still acknowledges writes then.
+    /// Waits for longer than a lease lasts, and then checks that this primary still acknowledges writes.
     pub async fn keeps_writing(&self, primary: &Primary) -> Result<()> {
         tokio::time::sleep(BEYOND_LEASE).await;
         let stopped =
@@ -221,7 +224,7 @@ impl LoadedGroup {
         Ok(())
     }
 
-    /// Fails if a write that begins from now on is acknowledged before every lease has expired.
+    /// Waits for longer than a lease lasts, and checks that no write that began during the wait was acknowledged.
     pub async fn acknowledges_nothing(&self) -> Result<()> {
         let now = Instant::now();
         tokio::time::sleep(BEYOND_LEASE).await;
@@ -255,7 +258,7 @@ impl LoadedGroup {
         Ok(status.members.into_iter().find(is_it).unwrap())
     }
 
-    /// From now on any agent pauses at this failpoint, such as `promote forward after`.
+    /// Makes every agent pause when it reaches this failpoint, such as `promote forward after`.
     pub fn hold_at(&self, failpoint: &str) -> Result<()> {
         Ok(std::fs::write(self.failpoints.path().join("at"), failpoint)?)
     }

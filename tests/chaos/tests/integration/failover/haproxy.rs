@@ -1,4 +1,5 @@
-//! HAProxy, with the configuration from the docs, routes by the agents' `/primary` and `/replica`.
+//! Tests the HAProxy configuration from the docs. HAProxy chooses a server by polling each agent's `/primary` and
+//! `/replica` endpoints.
 
 use std::path::Path;
 
@@ -36,13 +37,13 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
         wait_status(new, method, "/replica?lag=soon", 400).await?;
     }
 
-    // A standby that has stopped replaying is taken out of reads.
+    // A standby that has stopped replaying WAL must stop receiving reads.
     new.postgres().ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     let write = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 100000))";
     old.postgres().ask("postgres", write).await?;
     wait_status(new, "GET", "/replica?lag=64kB", 503).await?;
     wait_status(new, "GET", "/replica", 503).await?;
-    // The agent restarts the standby without a TCP listener. Its replay must still be paused afterwards.
+    // The agent restarts the standby without a TCP listener. WAL replay must still be paused after the restart.
     until("the restart", TIMEOUT, async || {
         let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
         Ok((new.postgres().ask("postgres", is_held).await? == "t").then_some(()))
@@ -58,7 +59,7 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
     fleet.shutdown().await
 }
 
-/// Only the addresses differ from the guide's configuration.
+/// Starts HAProxy with the configuration from the guide. Only the addresses are replaced.
 fn start(fleet: &Fleet, ports: &[u16]) -> Result<Child> {
     let (_, rest) = GUIDE.split_once("```haproxy\n").context("no configuration in the guide")?;
     let mut config = rest.split("```").next().unwrap().to_owned();

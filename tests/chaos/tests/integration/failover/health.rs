@@ -1,4 +1,4 @@
-//! Members whose PostgreSQL runs but does not work.
+//! Tests faults in which a member's PostgreSQL is running but does not work correctly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,8 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
     overrides_are_reset(&group).await.context("ALTER SYSTEM")?;
     held_replay_blocks_no_failover(&group).await.context("replay held up")?;
     hung_postmaster_is_replaced(&group).await.context("postmaster hung")?;
-    // Stop the sampler. Its commits wait for no standby, so it could write on the standby that is promoted by hand
-    // below.
+    // Stop the sampler, because the next check promotes a standby by hand. The sampler's commits do not wait for
+    // replication, so they could succeed on that server.
     group.sampler.stop().await;
     promoted_standby_is_cloned(&group).await.context("promoted by hand")?;
     group.finish().await
@@ -31,7 +31,7 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
 
 async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     let standby = group.recover().await?.standbys.remove(0);
-    // Record the diverged WAL that the standby already reports. It may have some from when it was the primary.
+    // Record what the standby reports now. It may already have diverged WAL from an earlier time as the primary.
     let before = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let before = before.await?;
     let marker = standby.postgres().data_dir().join("from-before-the-promotion");
@@ -43,7 +43,7 @@ async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     let healed = healed.await?;
     ensure!(
         healed.diverged == before.diverged,
-        "diverged WAL was reported although it has no commit: {healed:?}"
+        "the standby reported diverged WAL that contains no commit: {healed:?}"
     );
     Ok(())
 }
@@ -68,8 +68,10 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Hangs only the postmaster, so sessions and standbys keep working. Just before that, it creates an unlogged
-/// sequence, which the successor must be able to use although it has made no restartpoint since.
+/// Hangs only the postmaster, so open sessions and the standbys keep working.
+///
+/// The test also creates an unlogged sequence just before the hang. The new primary must be able to use that sequence,
+/// although the sequence is newer than its last restartpoint.
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -83,7 +85,7 @@ async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connections_is_not() -> Result<()> {
+async fn a_primary_is_replaced_if_it_cannot_commit_but_not_if_it_runs_out_of_connections() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     exhausted_connections_are_no_fault(&group).await.context("no free connection")?;
 
@@ -113,8 +115,8 @@ async fn a_primary_that_cannot_commit_is_replaced_and_one_without_free_connectio
     group.finish().await
 }
 
-/// Takes every connection, including those reserved for the agent. It holds them for longer than the agent would
-/// tolerate a real fault.
+/// Uses up all of the primary's connections, including those reserved for the agent. The connections stay open for
+/// longer than the agent would tolerate a real fault.
 async fn exhausted_connections_are_no_fault(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -158,9 +160,10 @@ async fn a_standby_that_hangs_or_follows_another_server_is_repaired() -> Result<
     })
     .await?;
 
-    // Next, promote the standby while its agent is down, and make it a standby again. Only its timeline reveals that.
+    // Next, promote the standby while its agent is down, and make it a standby again. Afterwards, only the timeline
+    // shows that the server was promoted.
     group.recover().await?;
-    // Stop the sampler. Its commits wait for no standby, so it would write on the promoted standby.
+    // Stop the sampler. Its commits do not wait for replication, so they would succeed on the promoted standby.
     group.sampler.stop().await;
     let marker = postgres.data_dir().join("from-before-the-promotion");
     fs::write(&marker, "")?;
@@ -210,8 +213,11 @@ async fn overrides_are_reset(group: &LoadedGroup) -> Result<()> {
     Ok(())
 }
 
-/// Raises `max_connections`, and restarts only one standby, which then takes over despite an `ALTER SYSTEM` override.
-/// The other standby still runs with the lower limit, so its agent must restart it.
+/// Raises `max_connections`, restarts only one standby, and switches over to that standby. An `ALTER SYSTEM` override
+/// must not prevent the switchover.
+///
+/// The other standby then has a lower limit than the new primary. PostgreSQL does not allow that, so the agent must
+/// restart this standby too.
 async fn low_limits_are_raised(group: &LoadedGroup) -> Result<()> {
     let standbys = group.recover().await?.standbys;
     let (successor, other) = (standbys[0].postgres(), standbys[1].postgres());
@@ -275,7 +281,7 @@ async fn full_disk_loses_nothing_and_a_single_server_recovers_once_there_is_spac
         let acked = group.writers.acked();
         acked_rows_survive::verify(&acked, &acked_rows_survive::observe(postgres, &group.database).await?)?;
     }
-    // Stop the host and unmount the disk, or the fleet could not remove its folder.
+    // Stop the host and unmount the disk, so that the fleet can remove its folder at shutdown.
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await

@@ -1,4 +1,4 @@
-//! Each invariant finds a bug that is injected into the agent.
+//! Injects bugs into the agent, to show that the checks of the failover invariants detect them.
 
 use anyhow::{Context, Result, ensure};
 use reeve_chaos::invariants::one_writer_per_group;

@@ -1,4 +1,5 @@
-//! Leases and rolling restarts on a registry of three nodes, with fake members whose reports the test controls.
+//! Tests leases and rolling restarts on a registry of three nodes. The group's members are fakes, so the test controls
+//! what they report.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ use reeve_pki::Credentials;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
 
-/// Joins a member, whose calls go to this node only.
+/// Adds a fake member to the group. Returns its credentials, and a client that sends the member's calls only to `node`.
 async fn join_member(fleet: &Fleet, name: &str, node: &str) -> Result<(Api, Credentials)> {
     let request = v1::CreateJoinTokenRequest {
         request_id: request_id(),
@@ -43,7 +44,8 @@ async fn join_member(fleet: &Fleet, name: &str, node: &str) -> Result<(Api, Cred
     Ok((api, joined.identity.credentials))
 }
 
-/// Reports the last restart that the member carried out, and returns the one that it is asked for, if any.
+/// Sends a heartbeat with the revision of the member's last restart. If the registry requests a restart, returns the
+/// revision of that request.
 async fn heartbeat(member: &Api, restart_revision: u64) -> Result<Option<u64>> {
     let facts = Some(v1::MemberFacts {
         postgres_up: true,
@@ -72,7 +74,7 @@ async fn sync(member: &Api, report: &ReplicationReport) -> Result<(v1::Topology,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<()> {
+async fn a_new_leader_waits_until_the_lease_granted_by_the_old_leader_expires() -> Result<()> {
     let fleet = Fleet::builder().regions::<String>([]).direct().start().await?;
     reeve_local::fake_agent::region(&fleet, "vn", 0).await?;
     let leader = fleet.leader().await?;
@@ -130,6 +132,9 @@ async fn a_new_leader_waits_out_the_lease_that_the_old_one_granted() -> Result<(
     })
     .await?;
     let waited = granted.elapsed();
-    ensure!(waited >= Duration::from_millis(LEASE_MS), "an election began {waited:?} into a lease");
+    ensure!(
+        waited >= Duration::from_millis(LEASE_MS),
+        "an election began only {waited:?} after a lease was granted"
+    );
     fleet.shutdown().await
 }

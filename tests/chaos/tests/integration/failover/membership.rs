@@ -27,7 +27,8 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
         .await?;
     lose(&group, &primary).await?;
 
-    // The primary dies just after the registry has added a member to the quorum. Commits then wait for two of four.
+    // The primary dies just after the registry has added a member to the quorum. With that member, commits wait for
+    // two of four standbys.
     let primary = group.recover().await?;
     let new = group.add_member("vn").await?;
     group.wait_member(new.name(), "to join the quorum", |member| member.in_quorum).await?;
@@ -39,7 +40,8 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     group.manage(Action::RemoveMember(primary.standbys[0].name().to_owned())).await?;
     lose(&group, &primary).await?;
 
-    // The primary dies just after applying a removal, after which commits wait for one standby instead of two.
+    // The primary dies just after it has applied the removal of a standby. This removal makes commits wait for one
+    // standby instead of two.
     let primary = group.recover().await?;
     let removed = primary.standbys[0].name();
     group.manage(Action::RemoveMember(removed.to_owned())).await?;
@@ -59,8 +61,8 @@ async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
     group.wait_write().await.map(drop)
 }
 
-/// With `REEVE_LAST_RELEASE_BIN_DIR`, the programs in that folder create the group. Without it, the current programs
-/// create it at the oldest cluster version.
+/// If `REEVE_LAST_RELEASE_BIN_DIR` is set, the programs in that folder create the group. Otherwise the current
+/// programs create the group at the oldest cluster version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_from_before_the_upgrade_gets_standbys_without_a_failed_write() -> Result<()> {
     let current = Binaries::find()?;

@@ -1,4 +1,4 @@
-//! Groups with standbys lose hosts, processes and links while clients write.
+//! Failover tests. They make hosts, processes and network links fail while clients write to a group with standbys.
 
 mod admission;
 mod elections;

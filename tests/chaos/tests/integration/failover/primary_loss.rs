@@ -1,4 +1,4 @@
-//! The basic failures of a primary and of the registry, one after another on one fleet.
+//! Tests the basic failures of a primary and of the registry, one after another on the same fleet.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::until;

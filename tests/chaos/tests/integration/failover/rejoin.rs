@@ -1,4 +1,5 @@
-//! A member comes back with WAL that the new primary never received, with an incomplete segment, or with a full disk.
+//! Tests that a failed member rejoins its group. The member may have WAL that the new primary never received, an
+//! incomplete WAL segment, or a full disk.
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,7 +36,7 @@ async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_rejoins_after_its_rewind_or_the_source_was_killed_midway() -> Result<()> {
+async fn a_member_rejoins_after_it_or_the_source_server_was_killed_during_a_rewind() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let (old, _) = stall_rewind(&group, "first").await?;
     group.fleet.lose_host(old.name())?;
@@ -59,8 +60,8 @@ async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline(
     let standby = standby.context("no other standby")?;
     group.fleet.lose_host(standby.name())?;
 
-    // A new timeline's first segment starts with WAL from the old timeline. Zero the segment from the middle of that
-    // part on, as if the standby had crashed while receiving it.
+    // A new timeline's first segment starts with WAL from the old timeline. Keep the first half of that old WAL and
+    // zero the rest of the segment, as if the standby had crashed while receiving the segment.
     let wal = standby.postgres().data_dir().join("pg_wal");
     let history = std::fs::read_to_string(wal.join("00000002.history"))?;
     let begins = history.split(['/', '\t']).nth(2).context("no position")?;
@@ -75,8 +76,8 @@ async fn a_standby_rejoins_after_a_crash_in_the_first_segment_of_a_new_timeline(
     group.finish().await
 }
 
-/// Replaces the primary, and stalls its `pg_rewind` once that has begun to change files. Returns the old primary and
-/// the rewind's source.
+/// Causes a failover, and stalls `pg_rewind` on the old primary once the rewind has begun to change files. Returns the
+/// old primary and the name of the rewind's source server.
 async fn stall_rewind(group: &LoadedGroup, table: &str) -> Result<(Primary, String)> {
     let old = group.recover().await?;
     diverge(group, &old).await?;
@@ -129,13 +130,13 @@ async fn a_primary_without_space_for_wal_is_replaced_and_rejoins_once_it_has_spa
     ensure!(group.wait_failover(&primary).await? != member.name());
     disk.clear()?;
     group.recover().await?;
-    // Stop the host and unmount the disk, or the fleet could not remove its folder.
+    // Stop the host and unmount the disk, so that the fleet can remove its folder at shutdown.
     group.fleet.lose_host(member.name())?;
     drop(disk);
     group.shutdown().await
 }
 
-/// Commits a row that reaches no standby, and loses the host.
+/// Commits a row that reaches no standby, and then simulates the loss of the primary's host.
 async fn diverge(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     group.fleet.cut_from_peers(primary.name())?;
     let insert = format!(

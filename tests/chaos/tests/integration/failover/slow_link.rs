@@ -1,4 +1,4 @@
-//! Switchovers, clean stops and failovers while members replicate over 10 Mbit/s with 100 ms of delay.
+//! Tests switchovers, clean stops and failovers while members replicate over a 10 Mbit/s link with 100 ms of delay.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use reeve_local::{ProxyMode, until};
 use super::fixture::{GROUP, LoadedGroup, Primary, TIMEOUT, builder};
 
 const SLOW: ProxyMode = ProxyMode::Slow { bytes_per_second: 1_250_000, delay: Duration::from_millis(100) };
-/// Longer than PostgreSQL's timeouts for streaming.
+/// How long `stall` freezes the replication links. This is longer than PostgreSQL's timeouts for streaming replication.
 const STALL: Duration = Duration::from_secs(7);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,9 +64,9 @@ async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> R
     group.finish().await
 }
 
-/// Uses a fast link, because such a short lease leaves no time for delay.
+/// This test uses a fast link, because a lease of one second is too short to tolerate network delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_of_one_second_never_leaves_two_writers() -> Result<()> {
+async fn a_lease_of_one_second_never_allows_two_writers() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     group.manage(Action::SetLease(Duration::from_secs(1).try_into()?)).await?;
     for _ in 0..2 {
@@ -113,7 +113,8 @@ async fn switch_over(group: &LoadedGroup) -> Result<()> {
 async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     group.fleet.set_replication_links(SLOW);
-    // Do not use `Agent::stop`. The stall makes the shutdown outlast its timeout, after which it would kill the agent.
+    // Do not use `Agent::stop`, which kills the agent after a timeout. The stall makes the shutdown take longer than
+    // that timeout.
     primary.agent.begin_stop();
     stall(group).await;
     let successor = group.wait_failover(&primary).await?;
@@ -122,8 +123,8 @@ async fn stop_agent(group: &LoadedGroup) -> Result<()> {
     check_handover(group, &primary, promotion::Cause::Switchover).await
 }
 
-/// Checks that the handover had this cause and lost nothing. `recover` checks that every member has every acknowledged
-/// row.
+/// Checks that the change of primary had this cause and lost no data. The call to `recover` verifies that every member
+/// has every acknowledged row.
 async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Cause) -> Result<()> {
     group.recover().await?;
     let status = group.fleet.replication(GROUP).await?;
@@ -133,6 +134,9 @@ async fn check_handover(group: &LoadedGroup, old: &Primary, cause: promotion::Ca
     ensure!(status.members.iter().all(|member| member.diverged.is_none()), "{status:?}");
     let mut errors = group.writers.errors();
     errors.retain(|error| error.contains("pg_hba.conf"));
-    ensure!(errors.is_empty(), "a primary that the registry named refused a login: {errors:?}");
+    ensure!(
+        errors.is_empty(),
+        "the registry routed a client to a primary that refused the login: {errors:?}"
+    );
     Ok(())
 }

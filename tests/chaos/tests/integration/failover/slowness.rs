@@ -13,12 +13,12 @@ use reeve_local::{Builder, ProxyMode, tenants};
 
 use super::fixture::{LoadedGroup, TENANT, TIMEOUT, builder, create_tenant};
 
-/// The variable that sets how many host losses are injected on the starved machine.
+/// The environment variable that sets how many host losses the test with a starved CPU injects.
 const HOST_LOSSES: &str = "REEVE_HOST_LOSSES";
 const LOAD: usize = 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_a_second_each_way_to_the_registry_stops_nothing() -> Result<()> {
+async fn a_group_keeps_working_with_500_ms_of_delay_each_way_to_the_registry() -> Result<()> {
     let group = start(builder()).await?;
     let slow_down = || {
         for agent in group.fleet.agents() {
@@ -30,7 +30,7 @@ async fn half_a_second_each_way_to_the_registry_stops_nothing() -> Result<()> {
     };
     change_primaries(&group, slow_down, || Ok(())).await?;
     slow_down()?;
-    // Each agent connects again over the slow link.
+    // Silently break each agent's open connections, so that the agent must reconnect over the slow link.
     for agent in group.fleet.agents() {
         let party = format!("agent {}", agent.name());
         group.fleet.hops().strand_around(&party);
@@ -40,10 +40,11 @@ async fn half_a_second_each_way_to_the_registry_stops_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flushes_of_300_ms_on_every_disk_stop_nothing() -> Result<()> {
+async fn a_group_keeps_working_when_every_disk_flush_takes_300_ms() -> Result<()> {
     let disks = SlowDisks::compile(Duration::from_millis(300))?;
     let group = start(disks.install(builder())).await?;
-    // Let the group recover on fast disks. A rewind waits for a checkpoint, which flushes hundreds of files one by one.
+    // Make the disks fast again while the group recovers. A rewind waits for a checkpoint, and a checkpoint flushes
+    // hundreds of files one by one.
     change_primaries(&group, || disks.set_slow(true), || disks.set_slow(false)).await?;
     disks.set_slow(true)?;
     onboard_and_back_up(&group).await?;
@@ -77,7 +78,8 @@ async fn start(builder: Builder) -> Result<LoadedGroup> {
     Ok(group)
 }
 
-/// Replaces the primary in three ways. Each change runs after `slow_down`, and the group recovers after `speed_up`.
+/// Replaces the primary in three ways. Calls `slow_down` before each replacement, and `speed_up` before the group
+/// recovers.
 async fn change_primaries(
     group: &LoadedGroup,
     slow_down: impl Fn() -> Result<()>,

@@ -1,4 +1,4 @@
-//! A primary loses its link to the registry, or some of its standbys.
+//! Tests a primary that loses standbys or is cut off from the registry.
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Durability;
@@ -30,7 +30,7 @@ async fn a_primary_keeps_writing_without_the_registry_or_without_one_standby() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_standbys_a_strict_group_blocks_and_an_available_one_writes_alone() -> Result<()> {
+async fn without_standbys_writes_block_in_strict_mode_and_continue_in_available_mode() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let primary = group.recover().await?;
     for standby in &primary.standbys {
@@ -47,7 +47,7 @@ async fn without_standbys_a_strict_group_blocks_and_an_available_one_writes_alon
     group.wait_write().await?;
     group.wait_status("failover to be off", |status| !status.can_fail_over).await?;
 
-    // The standbys lack what the primary wrote alone, so neither may replace it.
+    // The standbys lack the rows that the primary wrote while they were down, so neither standby may be promoted.
     group.fleet.lose_host(primary.name())?;
     for standby in &primary.standbys {
         group.fleet.restore_host(standby.name())?;

@@ -1,4 +1,4 @@
-//! Members lose or damage the agent's files, and come back while the registry cannot be reached.
+//! Deletes or damages the agents' files, and restarts the agents while they cannot reach the registry.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use sqlx::postgres::PgConnectOptions;
 use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
-/// The paths in a member's folder that each round damages. Files that can substitute for each other are in separate
-/// rounds.
+/// The files that each round damages, relative to a member's folder. If the agent can fall back on one file when
+/// another is lost, the two files are in separate rounds.
 const ROUNDS: [&[&str]; 8] = [
     &["agent/replication.json"],
     &["agent/doors/doors.json"],
@@ -44,17 +44,17 @@ enum Damage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_deleted_file_makes_a_second_primary_or_admits_a_suspended_tenant() -> Result<()> {
+async fn deleting_a_file_never_creates_a_second_primary_or_admits_a_suspended_tenant() -> Result<()> {
     damage_each_file(Damage::Deleted).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_zeroed_file_makes_a_second_primary_or_admits_a_suspended_tenant() -> Result<()> {
+async fn zeroing_a_file_never_creates_a_second_primary_or_admits_a_suspended_tenant() -> Result<()> {
     damage_each_file(Damage::Zeroed).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_only_member_rebuilds_its_files_and_creates_no_instance_in_place_of_a_lost_one() -> Result<()> {
+async fn a_sole_member_rebuilds_its_state_files_but_does_not_recreate_a_lost_data_directory() -> Result<()> {
     let fleet = builder().members(1).start().await?;
     let agent = fleet.agent(GROUP)?;
     let (active, suspended) = (onboard(&fleet, TENANT).await?, onboard_suspended(&fleet).await?);
@@ -106,7 +106,7 @@ async fn damage_each_file(damage: Damage) -> Result<()> {
     group.finish().await
 }
 
-/// Damages the files on a replaced primary, its successor and a standby.
+/// Causes a failover, and then damages the files on all three members: the old primary, the new primary and a standby.
 async fn round(
     group: &LoadedGroup,
     suspended: &PgConnectOptions,
@@ -127,7 +127,7 @@ async fn round(
         }
         agent.start()?;
     }
-    // Meanwhile the sampler tries to write on each member. The recovery below checks its samples.
+    // During this sleep, the sampler tries to write on each member. `recover` below checks the results.
     tokio::time::sleep(BEYOND_LEASE).await;
     for agent in fleet.agents() {
         ensure!(connect(agent, suspended).await.is_err(), "{} admits the suspended tenant", agent.name());
@@ -146,7 +146,8 @@ async fn round(
     Ok(())
 }
 
-/// The agent's files that no round lists, so that a newly added file is tested too.
+/// Returns the agent's files that are not listed in `ROUNDS`. This way, a file that is added to the agent later is
+/// tested too.
 fn other_files(agent: &Agent) -> Result<Vec<PathBuf>> {
     let mut folders = vec![agent.dir().join("agent"), agent.dir().join("pg.reeve")];
     let mut files = vec![agent.dir().join("pg/pg_hba.conf")];

@@ -1,4 +1,5 @@
-//! Operations, credentials and access rules of tenants follow the primary.
+//! After a failover, a tenant's operations continue on the new primary, and its credentials and access rules still
+//! apply.
 
 use std::net::Ipv4Addr;
 
@@ -15,7 +16,7 @@ use super::fixture::{GROUP, LoadedGroup, TENANT, TIMEOUT, builder, create_tenant
 
 /// The SQLSTATE class of a login that PostgreSQL refuses.
 const INVALID_AUTHORIZATION: &str = "28";
-/// Addresses for allowlists. The agent's own, 127.0.0.1, is always allowed.
+/// Client addresses for the allowlists. They differ from 127.0.0.1, which is the agent's address and is always allowed.
 const OLD_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 8);
 const NEW_CLIENT: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
 
@@ -47,8 +48,8 @@ async fn a_password_rotation_continues_on_the_new_primary() -> Result<()> {
         let rotate = RotateCredentialRequest {
             request_id: request_id(),
             tenant: TENANT.to_owned(),
-            // Keep the grace period short. The rotation waits for all of it, because this test fetched the old password
-            // and never acknowledges the new one.
+            // Keep the grace period short. This test fetched the old password and never acknowledges the new
+            // password, so the rotation waits until the grace period expires.
             grace: Some(std::time::Duration::from_secs(2).try_into()?),
             ..Default::default()
         };

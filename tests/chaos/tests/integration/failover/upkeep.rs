@@ -1,4 +1,5 @@
-//! Members authenticate each other, hand over, are cloned again and leave, without an operator.
+//! Tests the work that members do without an operator: authenticating each other, handing over the primary role,
+//! cloning a standby again, and stopping after their removal from the group.
 
 use std::fs;
 use std::path::Path;
@@ -144,7 +145,7 @@ async fn removed_members_stop_and_are_refused(group: &LoadedGroup) -> Result<()>
         ensure!(standby.postgres().data_dir().join("base").exists());
     }
 
-    // The last member behaves as if it had always been alone.
+    // The last remaining member must behave like a server that never had standbys.
     let postgres = primary.agent.postgres();
     until("the slots to be dropped", TIMEOUT, async || {
         let slots = postgres.ask("postgres", "SELECT count(*) FROM pg_replication_slots").await?;

@@ -1,4 +1,4 @@
-//! A tenant under load between two groups, and what must hold after each of its moves.
+//! A tenant that moves between two groups while clients write, and the checks that run after each move.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +15,11 @@ use tempfile::TempDir;
 
 const CHANNEL: &str = "bank";
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a writer waits for a connection. The writers query their pools directly, so this must be longer than the
-/// move's write pause, as the manual advises for such a service.
+/// How long a writer waits for a connection. The writers query their pools directly, and such a query waits only for
+/// the pool's timeout. As the manual advises, this timeout is therefore longer than the move's write pause.
 const POOL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The reasons with which a move may be rolled back, after a fault that can lose its slot or its copy.
+/// The acceptable reasons for rolling back a move. A rollback is acceptable after a fault that can destroy the move's
+/// replication slot or its copy of the database.
 const MAY_END_A_MOVE: [&str; 3] = ["MOVE_GAP", "SWITCH_FAILED", "CANCELLED"];
 
 const LEFT_ON_THE_SERVER: &str = "SELECT concat_ws(' ', \
@@ -56,7 +57,7 @@ pub struct MovingTenant {
     bank: Bank,
     service: reeve_client::Fleet,
     fleet: Fleet,
-    /// The agents' `REEVE_HOLD` folder.
+    /// The folder through which the test pauses agents at a failpoint. The agents get its path in `REEVE_HOLD`.
     failpoints: TempDir,
     number: u32,
     database: String,
@@ -133,7 +134,7 @@ impl MovingTenant {
         Ok(())
     }
 
-    /// Returns whether the tenant has moved.
+    /// Runs a move and injects `fault` at the failpoint `moment`. Returns whether the tenant has moved.
     pub async fn move_with(&mut self, moment: &str, fault: Fault) -> Result<bool> {
         let began = Instant::now();
         let ended = self.try_move(moment, fault).await;
@@ -146,7 +147,8 @@ impl MovingTenant {
         Ok(state == State::Done)
     }
 
-    /// Runs one move with a fault. Also returns whether a group's primary changed, which killing PostgreSQL can cause.
+    /// Runs one move with a fault. Returns the ended operation, and whether either group's primary changed. Killing
+    /// PostgreSQL is enough to cause such a change.
     async fn try_move(&mut self, moment: &str, fault: Fault) -> Result<(Operation, bool)> {
         let (source, target) = self.prepare().await?;
         let primary = |side| if side == Side::Source { &source } else { &target };
@@ -199,7 +201,8 @@ impl MovingTenant {
         Ok((ended, has_failed_over))
     }
 
-    /// Waits until both groups could fail over and no operation is open. Returns the source's and the target's primary.
+    /// Waits until both groups are able to fail over and all operations have ended. Returns the primaries of the
+    /// source and the target.
     async fn prepare(&mut self) -> Result<(Arc<Agent>, Arc<Agent>)> {
         let mut primaries = Vec::new();
         for group in [self.source, self.target] {

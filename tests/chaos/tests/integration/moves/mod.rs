@@ -14,7 +14,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use self::fixture::{Fault, MovingTenant, Side, builder};
 
-/// The failpoints outside the write pause at which an agent waits for the fault.
+/// The failpoints outside the move's write pause. An agent waits at one of them while the test injects a fault.
 const MOMENTS: [&str; 20] = [
     "plan_move forward after",
     "create_roles forward after",
@@ -62,7 +62,7 @@ fn random() -> Result<StdRng> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_books_stay_right_with_a_fault_at_every_step() -> Result<()> {
+async fn bank_data_stays_correct_with_a_fault_at_every_step() -> Result<()> {
     let (mut random, mut tenant) = (random()?, MovingTenant::start(builder().members(2)).await?);
     tenant.move_without_errors().await?;
     let mut moments = MOMENTS;
@@ -75,7 +75,7 @@ async fn the_books_stay_right_with_a_fault_at_every_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_books_stay_right_with_every_fault_in_the_pause() -> Result<()> {
+async fn bank_data_stays_correct_with_every_fault_during_the_write_pause() -> Result<()> {
     let (mut random, mut tenant) = (random()?, MovingTenant::start(builder().members(2)).await?);
     for fault in FAULTS.into_iter().chain([Fault::Cancel]) {
         for moment in IN_THE_PAUSE.choose_multiple(&mut random, 3) {
@@ -96,7 +96,7 @@ async fn writes_resume_on_the_source_while_the_target_stays_down() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_15_to_18_with_faults() -> Result<()> {
+async fn a_tenant_moves_from_postgres_15_to_18_with_faults() -> Result<()> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/postgres.sh");
     let (found, oldest) = (Command::new(script).output()?, "/usr/lib/postgresql/15/bin");
     if found.status.code() == Some(3) || !Path::new(oldest).exists() {
@@ -114,7 +114,7 @@ async fn from_15_to_18_with_faults() -> Result<()> {
     let (mut random, mut tenant) = (random()?, MovingTenant::start(builder).await?);
     let moments = [&MOMENTS[6..15], &IN_THE_PAUSE].concat();
     for (fault, moment) in FAULTS.into_iter().zip(moments.choose_multiple(&mut random, FAULTS.len())) {
-        // A dump from PostgreSQL 18 does not load into 15, so the tenant cannot move back. Use a new one.
+        // A dump from PostgreSQL 18 does not load into 15, so the tenant cannot move back. Continue with a new tenant.
         if tenant.move_with(moment, fault).await? {
             tenant = tenant.replace().await?;
         }

@@ -1,4 +1,5 @@
-//! A one-agent fleet whose agent can be paused at any point of any step, so that a process can be killed.
+//! A fleet with one agent. A test can pause the agent at any failpoint of any step, and kill a process at exactly that
+//! moment.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub enum Victim {
     Leader,
 }
 
-/// One cell of the test matrix.
+/// One cell of the test matrix: a failpoint, and the process to kill there.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub step: &'static str,
@@ -30,13 +31,14 @@ pub struct Case {
 }
 
 impl Case {
-    /// The cases that kill each victim around each of an operation's agent steps.
+    /// The cases for an operation that runs forward. They kill each victim before and after each step that the agent
+    /// runs.
     pub fn forth(kind: Kind) -> Vec<Case> {
         Case::all(goals(kind), "forward")
     }
 
-    /// The cases for a rollback: the steps that have something to undo, in reverse, and the final check of an
-    /// onboarding's rollback.
+    /// The cases for a rollback. They cover the steps that have something to undo, in reverse order. For an
+    /// onboarding, they also cover the final check that nothing is left.
     pub fn back(kind: Kind) -> Vec<Case> {
         let goals = goals(kind).into_iter().rev();
         let proof = (kind == Kind::Onboard).then_some(Goal::ProveAbsence);
@@ -47,8 +49,8 @@ impl Case {
         const ANYBODY: [Victim; 3] = [Victim::Agent, Victim::Postgres, Victim::Leader];
         let mut all = Vec::new();
         for step in goals.into_iter().map(Goal::as_str) {
-            // At "after" the step is done but not yet journaled. Kill only the agent there: for the other victims, that
-            // moment is the same as "journaled".
+            // At "after", the step is done but the agent has not journaled it yet. Kill only the agent there. For the
+            // other victims, "after" is no different from "journaled".
             let moments: [(_, &[Victim]); 3] =
                 [("before", &ANYBODY), ("after", &[Victim::Agent]), ("journaled", &ANYBODY)];
             for (moment, victims) in moments {
@@ -74,7 +76,7 @@ impl Case {
     }
 }
 
-/// An operation's agent steps, as the domain defines them.
+/// The steps that the agent runs in this kind of operation, as the domain crate defines them.
 fn goals(kind: Kind) -> Vec<Goal> {
     let agent = Name::parse(AGENT).unwrap();
     let steps = steps(kind, &agent).into_iter();
@@ -86,7 +88,7 @@ fn goals(kind: Kind) -> Vec<Goal> {
 pub struct PausableFleet {
     pub fleet: Fleet,
     folder: tempfile::TempDir,
-    /// The first tenant's migration history. Every other tenant's must be the same.
+    /// The first tenant's migration history. Every other tenant must have the same history.
     pub first: std::sync::OnceLock<String>,
     /// The tenants that were deleted, or whose creation was undone.
     pub gone: std::sync::Mutex<Vec<String>>,
@@ -149,7 +151,7 @@ impl PausableFleet {
         self.hold(case)
     }
 
-    /// Lets the agent continue without any failpoint.
+    /// Clears the failpoint, and lets the agent continue.
     pub fn release(&self) -> Result<()> {
         std::fs::remove_file(self.file("here"))?;
         Ok(std::fs::remove_file(self.file("at"))?)
@@ -199,7 +201,7 @@ impl PausableFleet {
 
     pub async fn ended(&self, id: &str) -> Result<Operation> {
         let ended = tenants::ended(self.fleet.api(), id, TIMEOUT).await?;
-        // Let the victim recover before the next one is killed.
+        // Let the victim recover before the next case kills a process.
         self.fleet.wait_whole().await?;
         Ok(ended)
     }

@@ -1,11 +1,11 @@
 //! Kills the agent, its PostgreSQL or the registry's leader before and after every step.
 //!
 //! For each step, each moment (before, after, journaled) and each victim (agent, PostgreSQL, leader), the agent pauses
-//! at that moment and the victim gets SIGKILL. Each operation must end done or undone. A completed one is applied once,
-//! and an undone or deleted tenant leaves nothing behind.
+//! at that moment and the victim gets SIGKILL. Each operation must either complete or be rolled back. A completed
+//! operation must have been applied only once. A rolled-back onboarding or a deletion must leave nothing behind.
 //!
-//! An operation's last step runs in the registry, when the agent's last report is applied, so the agent has no
-//! failpoint for it. To cover that step, the victim is also killed right after the operation ends.
+//! The registry itself runs an operation's last step when it applies the agent's last report. The agent therefore has
+//! no failpoint for that step. To cover the step, the tests also kill the victim right after the operation ends.
 
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::grpc::reason;
@@ -22,7 +22,7 @@ use super::fixture::{AGENT, Case, PausableFleet, TIMEOUT, Victim};
 /// The paths in the agent's folder that keep history, and so may still mention a deleted tenant.
 const HISTORY_PATHS: [&str; 4] = ["audit", "journal", "records", "postgres.log"];
 
-/// The agent rewrites these files on a timer, and not in an operation's steps.
+/// Whether the agent rewrites this file on a timer, rather than in an operation's steps.
 fn is_saved_periodically(file: &str) -> bool {
     file.starts_with("integrity.json") || file.contains(".samples")
 }
@@ -35,7 +35,7 @@ impl PausableFleet {
         Ok(files)
     }
 
-    /// The agent's and the instance's files that mention a tenant, except history.
+    /// The files that mention a tenant. Searches `pg_hba.conf` and the agent's folder, but skips `HISTORY_PATHS`.
     fn naming(&self, tenant: &str) -> Result<Vec<String>> {
         let home = self.fleet.dir().join(AGENT);
         let mut left = vec![home.join("pg/pg_hba.conf"), home.join("agent")];
@@ -118,8 +118,8 @@ impl PausableFleet {
     }
 }
 
-/// Checks that a repeated step returns its journaled result. Only an agent that was killed before journaling runs the
-/// step again, and then finds nothing left to apply.
+/// Checks that the agent answers a repeated step with the result from its journal. The exception is an agent that was
+/// killed before it journaled the result. That agent runs the step again, and must find nothing left to apply.
 fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
     let applies = |step: &&Step| ["migrate", "seed"].contains(&step.name.as_str()) && step.attempt == 1;
     for step in ended.steps.iter().filter(applies) {
@@ -138,7 +138,7 @@ fn done_or_undone(ended: &Operation, case: &Case) -> Result<State> {
         State::Done => Ok(State::Done),
         // If PostgreSQL is slow to recover, the onboarding may run out of attempts and be rolled back.
         State::Undone if case.victim == Victim::Postgres => Ok(State::Undone),
-        state => bail!("it ended {state:?}: {} {}", ended.reason, ended.detail),
+        state => bail!("the operation ended as {state:?}: {} {}", ended.reason, ended.detail),
     }
 }
 
@@ -150,7 +150,7 @@ async fn onboarding_is_atomic_with_a_kill_around_any_step() -> Result<()> {
     for case in &cases {
         here += usize::from(held.onboard(case).await.with_context(|| case.name())?);
     }
-    // The operation waits for PostgreSQL to recover, so a rollback must be the exception.
+    // An operation waits for a killed PostgreSQL to recover, so at most half of those cases may end in a rollback.
     let died = cases.iter().filter(|case| case.victim == Victim::Postgres);
     let least = cases.len() - died.count() / 2;
     ensure!(here >= least, "only {here} of {} tenants were created", cases.len());
@@ -161,7 +161,8 @@ async fn onboarding_is_atomic_with_a_kill_around_any_step() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
-    // Every rollback ends with these two steps, wherever it begins. Test them by cancelling at different steps.
+    // Every rollback ends with these two steps, no matter where it begins. Their cases are tested further below, by
+    // cancelling the onboarding at different steps.
     let (last, others): (Vec<Case>, Vec<Case>) = Case::back(Kind::Onboard)
         .into_iter()
         .partition(|case| ["create_roles", "prove_absence"].contains(&case.step));
@@ -181,7 +182,8 @@ async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     held.fleet.shutdown().await
 }
 
-/// The tenant serves throughout. Its HBA rules are either the new or the old ones, and match the registry.
+/// The tenant stays available throughout. After each case, its HBA rules must be entirely new or entirely old, and
+/// must match the allowlist in the registry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allowlist_changes_are_atomic_and_scans_change_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
@@ -243,7 +245,8 @@ async fn deletion_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
 }
 
 impl PausableFleet {
-    /// Onboards a tenant with this case's kill. Returns false if the onboarding was rolled back.
+    /// Onboards a tenant, and kills the victim at the case's failpoint. Returns false if the onboarding was rolled
+    /// back.
     async fn onboard(&self, case: &Case) -> Result<bool> {
         self.hold(case)?;
         let operation = self.create(&case.slug(), "ehr").await?;
@@ -252,7 +255,7 @@ impl PausableFleet {
         if done_or_undone(&ended, case)? != State::Done {
             return self.is_gone(&ended).await.map(|()| false);
         }
-        // Killing PostgreSQL may fail a step's first attempt.
+        // `was_applied_once` checks first attempts only, and killing PostgreSQL may make a step's first attempt fail.
         if case.victim != Victim::Postgres {
             was_applied_once(&ended, case)?;
         }
@@ -282,8 +285,8 @@ impl PausableFleet {
         self.is_gone(&ended).await
     }
 
-    /// Waits for the operation to end. If the case's failpoint is "before" the last step, this kills the victim again
-    /// right after the end, and checks that the result does not change.
+    /// Waits for the operation to end. If the case's failpoint is "before" the agent's last step, also kills the
+    /// victim again right after the operation ends. That second kill must not change the result.
     async fn ended_for_good(&self, id: &str, case: &Case, kind: Kind) -> Result<Operation> {
         if !case.is_last_of(kind) || case.moment != "before" {
             return self.ended(id).await;

@@ -1,4 +1,5 @@
-//! Credential rotation under load and process kills fails no transaction and leaves one valid login.
+//! Rotates a tenant's credential while clients run transactions and processes are killed. The rotation must not make
+//! any transaction fail, and must leave exactly one valid login.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,10 +25,11 @@ const DOMAIN: &str = "cho-ray.example";
 const WORKERS: usize = 6;
 /// Departments whose rows all workers update.
 const SHARED: [&str; 3] = ["EMR", "OPD", "IM"];
-/// Longer than the test waits, so a rotation can end only when the clients acknowledge it.
+/// The grace period is longer than the test's timeout, so a rotation can finish only if the clients acknowledge the
+/// new credential.
 const GRACE: Duration = Duration::from_secs(600);
 
-/// A pgbench-like load: each transaction inserts a row, updates a contended one, and reads.
+/// A pgbench-like load: each transaction inserts a row, updates a contended row, and reads.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -106,8 +108,8 @@ async fn transaction(service: &Fleet, shared: &str) -> Result<()> {
     transaction.commit().await.context("commit")
 }
 
-/// Two failpoints inside the step that sets a password: after the password is saved but before PostgreSQL has it, and
-/// after PostgreSQL has it but before it is tested.
+/// Two failpoints inside the step that sets a password. At `written_down`, the agent has saved the password but has
+/// not set it in PostgreSQL. At `set`, PostgreSQL has the password but the agent has not tested it.
 fn within() -> [Case; 2] {
     ["written_down", "set"].map(|moment| Case {
         step: "prepare_login",
@@ -126,7 +128,7 @@ async fn hospital(nodes: u64) -> Result<PausableFleet> {
     Ok(held)
 }
 
-/// Starts a rotation. It waits for the clients, unless the current password has leaked.
+/// Starts a rotation. Unless `leaked` is set, the rotation waits for the clients to acknowledge the new credential.
 async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
     let order = RotateCredentialRequest {
         request_id: reeve_client::request_id(),
@@ -265,7 +267,7 @@ async fn one_login_remains_with_a_kill_around_any_step() -> Result<()> {
         }
     }
     println!("{} transactions while agents and leaders died", load.end().await?);
-    // Killing PostgreSQL fails open transactions, so these cases run without the load.
+    // Killing PostgreSQL aborts open transactions, so these cases run without the load.
     for case in database {
         change(&held, &looking, &case, false).await.with_context(|| case.name())?;
     }
@@ -278,8 +280,8 @@ async fn one_login_remains_with_a_kill_around_any_step() -> Result<()> {
     held.fleet.shutdown().await
 }
 
-/// Covers the registry's own steps between the agent's: it publishes the new credential, and then waits for the
-/// clients.
+/// Covers the two steps that the registry runs itself, between the agent's steps. The registry publishes the new
+/// credential, and then waits for the clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_credentials_work_while_a_service_holds_the_old_one_despite_a_kill() -> Result<()> {
     let held = hospital(3).await?;
@@ -313,7 +315,7 @@ async fn both_credentials_work_while_a_service_holds_the_old_one_despite_a_kill(
     held.fleet.shutdown().await
 }
 
-/// This rotation ends open sessions at once, so the test runs without a load.
+/// Rotating a leaked credential terminates open sessions at once, so this test runs without the load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaked_credential_is_rotated_without_waiting_for_clients_despite_a_kill() -> Result<()> {
     let held = hospital(3).await?;
@@ -327,7 +329,8 @@ async fn leaked_credential_is_rotated_without_waiting_for_clients_despite_a_kill
     held.fleet.shutdown().await
 }
 
-/// Rotates the credential with this case's kill. If `leaked` is set, the service keeps holding the old credential.
+/// Rotates the credential, and kills the victim at the case's failpoint. If `leaked` is set, the service keeps holding
+/// the old credential.
 async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool) -> Result<()> {
     let former = match leaked {
         true => read(looking).await?,
@@ -345,7 +348,7 @@ async fn change(held: &PausableFleet, looking: &Fleet, case: &Case, leaked: bool
     one_is_left(held, looking, Some(&former)).await
 }
 
-/// Starts a rotation and cancels it, with this case's kill during the rollback.
+/// Starts a rotation and cancels it. Kills the victim at the case's failpoint during the rollback.
 async fn take_back(held: &PausableFleet, looking: &Fleet, case: &Case) -> Result<()> {
     let former = credential(looking).await?;
     let forth = Case { way: "forward", moment: "after", ..*case };

@@ -1,4 +1,5 @@
-//! Under faults, watch streams are ordered, unique, complete, atomic per revision, resumable and bookmarked.
+//! Tests the guarantees of watch streams under faults. A stream delivers every change once and in order, and delivers
+//! each revision atomically. A stream can be resumed, and its bookmarks are correct.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -31,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// More entries than the log keeps, and enough for two snapshots.
 const FAR: u64 = 150;
 
-/// Takes snapshots often, so that a node that was down for a while catches up from one.
+/// A registry that takes snapshots often. A node that was down for a while must then catch up from a snapshot.
 fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
     let settings = toml::toml! {
@@ -76,7 +77,8 @@ async fn first_of(node: &Node) -> Result<Option<Event>> {
     Ok(stream.message().await?.and_then(|message| message.event))
 }
 
-/// Runs changes, faults and watchers of every behaviour, and checks the watchers' streams.
+/// Makes changes and injects faults while every kind of watcher is running. Then checks the streams that the watchers
+/// received.
 async fn play(
     world: &mut ChaosFleet,
     faults: &[Fault],

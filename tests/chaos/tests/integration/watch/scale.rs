@@ -64,7 +64,8 @@ async fn hear(
     let mut received = Vec::new();
     while received.last().is_none_or(|last| *last < upto) {
         let message = match stream.message().await {
-            // Reopen the stream. It begins with a linearizable read, which can time out on an overloaded node.
+            // A watch begins with a linearizable read, which can time out on an overloaded node. In that case, reopen
+            // the stream.
             Err(status) if received.is_empty() && status.code() == Code::Unavailable => {
                 stream = open(channel.clone(), after).await?;
                 continue;
@@ -93,7 +94,7 @@ async fn ten_thousand_watchers_on_one_node_receive_each_change() -> Result<()> {
     let mut cluster = node.api().cluster();
     let now = cluster.get_cluster(GetClusterRequest::default()).await?.into_inner();
     let after = now.freshness.context("no freshness")?.revision;
-    ensure!(!has_huge_pages(node)?, "memory is rounded up to huge pages");
+    ensure!(!has_huge_pages(node)?, "the node uses huge pages, which would distort the memory measurement");
     let before = resident_bytes(node)?;
     let mut channels = Vec::new();
     for _ in 0..CONNECTIONS {

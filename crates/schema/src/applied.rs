@@ -10,7 +10,7 @@ use crate::{Layout, Migration, flyway, history, namesakes};
 
 /// The name of Reeve's own table, without its schema.
 pub const LEDGER_TABLE: &str = "schema_migrations";
-/// Where Hasura keeps its history, if its metadata is in the same database: schema and table.
+/// The schema and name of Hasura's history table. A database has this table only if it also holds Hasura's metadata.
 pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
 /// The maximum number of migrations that one error message lists.
 const NAMED_MAX: usize = 3;
@@ -34,22 +34,23 @@ impl fmt::Display for Mismatch {
 /// One row of [`query`].
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// What the tool calls the migration.
+    /// The tool's identifier for the migration, such as its version number or name.
     pub key: String,
     /// `applied`, `failed`, `undone`, `deleted`, `baseline` (everything up to the key) or `repeatable`.
     pub state: String,
     /// Empty for tools whose checksum is not needed to identify a migration.
     pub checksum: String,
-    /// The description that the tool keeps next to a version's number, if it keeps one.
+    /// The migration's description. Empty if the tool does not record a description.
     pub title: String,
-    /// Flyway's path of the file.
+    /// The file's path as Flyway recorded it. Empty for other tools.
     pub script: String,
 }
 
-/// Selects the [`Row`]s of `table`, as five columns of text. A later row overrides an earlier one of the same key.
+/// Builds the query that selects the [`Row`]s of `table`, as five text columns. If two rows have the same key, the
+/// later row overrides the earlier row.
 pub fn query(layout: Layout, table: &str) -> Option<String> {
     let (key, state, checksum, rest) = match layout {
-        // `prisma migrate resolve` marks a failed row as rolled back; with --applied it adds a finished one.
+        // `prisma migrate resolve` marks a failed row as rolled back. With --applied, it also adds a finished row.
         Layout::Prisma => (
             "migration_name",
             "CASE WHEN finished_at IS NULL THEN 'failed' ELSE 'applied' END",
@@ -73,20 +74,20 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
         Layout::GolangMigrate => {
             ("version", "CASE WHEN dirty THEN 'failed' ELSE 'baseline' END", "''", "ORDER BY version")
         }
-        // These tools delete the row of a reverted migration, and write no row for a failed one.
+        // These tools delete the row of a reverted migration, and write no row for a failed migration.
         Layout::Dbmate | Layout::Diesel | Layout::Supabase => {
             ("version", "'applied'", "''", "ORDER BY version")
         }
         Layout::Drizzle => ("created_at", "'applied'", "hash", "ORDER BY created_at, id"),
-        // Older releases of goose add a row for a rollback, and newer ones delete the version's row.
+        // On a rollback, older releases of goose add a row, and newer releases delete the version's row.
         Layout::Goose => (
             "version_id",
             "CASE WHEN is_applied THEN 'applied' ELSE 'undone' END",
             "''",
             "WHERE version_id <> 0 ORDER BY version_id, id",
         ),
-        // Atlas runs no file older than its first row, so that row counts as a baseline. Bit 4 of `type` marks a
-        // failure as resolved.
+        // Atlas never runs a file that is older than the table's first row, so that row counts as a baseline. The
+        // flag with the value 4 in `type` marks a failure as resolved.
         Layout::Atlas => (
             "version",
             "CASE WHEN applied < total AND type & 4 = 0 THEN 'failed' \
@@ -94,8 +95,8 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "''",
             "WHERE version NOT LIKE '.%' ORDER BY version COLLATE \"C\"",
         ),
-        // Hasura keeps one list of migrations per database. If there are several lists, the right one cannot be
-        // identified, so the query returns no rows.
+        // Hasura keeps one list of migrations for each database that it manages. If there are several lists, Reeve
+        // cannot tell which list belongs to this database, so the query returns no rows.
         Layout::Hasura => (
             "one.key",
             "CASE one.value WHEN 'true' THEN 'failed' ELSE 'applied' END",
@@ -141,8 +142,8 @@ pub fn versions(
     read(layout, rows, versions, baseline)
 }
 
-/// Replaces each row's key with the name of the matching file, since Drizzle's rows have no name. Rows are matched by
-/// time and by hash: a rebase changes a file's time, and an edit changes its hash.
+/// Replaces each row's key with the name of the matching file, since Drizzle's rows hold only a time and a hash. A
+/// match on either value is enough, because a rebase changes a file's time, and an edit changes a file's hash.
 fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
     let describe =
         |file: &'a Migration| (&file.name, history::key(Layout::Drizzle, file), history::drizzle_hash(file));
@@ -152,7 +153,7 @@ fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>
     let rows: Vec<&Row> = rows.iter().filter(|row| seen.insert((&row.key, &row.checksum))).collect();
     let mut names: Vec<Option<&String>> = vec![None; rows.len()];
     let mut taken = BTreeSet::new();
-    // The third pass is for a file that Drizzle ran again because it was given a later time.
+    // The third pass lets a file match a second row. Drizzle runs a file again if the file is given a later time.
     for (by_time, by_hash, again) in
         [(true, true, false), (false, true, false), (false, true, true), (true, false, false)]
     {
@@ -199,13 +200,13 @@ fn read(
     let first = versions.first().filter(|_| layout == Layout::Flyway);
     let floor = first.and_then(|first| flyway_baseline(&first.name));
     let floor = floor.map(|name| name.order());
-    // Flyway never runs a baseline in a database that has a history, so that history must already reach the baseline's
-    // version.
+    // Flyway never runs a baseline file in a database that already has history rows. So if the channel begins with a
+    // baseline, such a database must already have reached the baseline's version.
     let has_reached = |row: &&Row| row.state != "undone" && Some(number(&row.key)) >= floor;
     if floor.is_some() && !rows.is_empty() {
         if !rows.iter().any(has_reached) {
             return Err(Mismatch::Other(format!(
-                "it is older than {}, with which the channel begins. Migrate it that far with Flyway and import again",
+                "it is older than {}, the channel's first version. Migrate it to that version with Flyway and import again",
                 versions[0].name
             )));
         }
@@ -237,7 +238,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// For Flyway, `1.0` and `01` are the same version.
+    /// Normalizes a key for comparison. For Flyway, `1.0` and `01` are the same version.
     fn identity(&self, key: &str) -> (Option<Version>, String) {
         match self.layout {
             Layout::Flyway => (Some(number(key)), String::new()),
@@ -253,15 +254,16 @@ impl Reader<'_> {
     fn last_rows<'r>(&self, rows: &'r [Row]) -> Vec<&'r Row> {
         let mut seen = BTreeSet::new();
         let versioned = rows.iter().rev().filter(|row| row.state != "repeatable");
-        // Keep every baseline row. It still covers the lower versions, even if a later row overrides its own version.
+        // Keep every baseline row, even if a later row has the same version. The baseline row still marks the lower
+        // versions as applied.
         let mut last: Vec<&Row> =
             versioned.filter(|row| seen.insert(self.identity(&row.key)) || row.state == "baseline").collect();
         last.reverse();
         last
     }
 
-    /// Fails if a row has the number of a channel's version but names a different migration. This happens when two
-    /// branches use the same number, and the channel's file would then never run.
+    /// Fails if a row has the same number as one of the channel's versions, but a different name. This happens when
+    /// two branches use the same number. The channel's file would count as applied, and so would never run.
     fn check_names(
         &self,
         rows: &[&Row],
@@ -313,7 +315,8 @@ impl Reader<'_> {
         if self.layout == Layout::Flyway || !has_row {
             return Ok(applied);
         }
-        // A baseline often reuses the name or number of a file that it replaces, so the row may be that file's.
+        // A baseline often reuses the name or number of a file that it replaces. The row may then refer to the
+        // replaced file instead of the baseline.
         if let Some(namesake) = numbers.get(&self.identity(key)).filter(|_| squashed.len() > 1) {
             if applied.intersection(squashed).any(|other| other != namesake) {
                 return Ok(applied);
@@ -329,7 +332,8 @@ impl Reader<'_> {
         Ok(applied)
     }
 
-    /// The versions covered by a Flyway baseline row or by golang-migrate's single row: all up to that row's version.
+    /// The versions that a baseline row covers, which are all versions up to the row's own version. Flyway writes
+    /// baseline rows. Atlas's first row and golang-migrate's only row also count as baseline rows.
     fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, Mismatch> {
         let marks = rows.iter().filter(|row| row.state == "baseline");
         let Some(mark) = marks.map(|row| &row.key).max_by_key(|key| number(key)) else {
@@ -337,7 +341,8 @@ impl Reader<'_> {
         };
         let mut known = self.keys.iter().chain(self.baseline.iter().map(|(key, _)| key));
         let is_known = match self.layout {
-            // The channel does not list a checkpoint that a later one has replaced.
+            // The row may refer to an old checkpoint, which the channel no longer lists because a later checkpoint
+            // replaced it. So accept any key in the channel's range.
             Layout::Atlas => known.any(|key| key >= mark) && self.keys.first() <= Some(mark),
             Layout::Flyway => known.any(|key| number(key) >= number(mark)),
             _ => known.any(|key| key == mark),
@@ -369,21 +374,21 @@ impl Reader<'_> {
             }
             applied.extend(versions.iter());
         }
-        // Flyway can undo a version that a baseline row names.
+        // Leave out the versions that Flyway has undone, even though the baseline row covers them.
         let undone: Vec<_> =
             rows.iter().filter(|row| row.state == "undone").map(|row| number(&row.key)).collect();
         applied.retain(|version| !undone.contains(&number(&self.keys[*version as usize - 1])));
         Ok(applied)
     }
 
-    /// Fails if the database has a migration that the channel lacks. That migration would run again if it were pushed
-    /// later, or if the channel has it under another name.
+    /// Fails if the database has a migration that the channel lacks. Otherwise the migration could run a second time:
+    /// it might be pushed later, or the channel might already have it under another name.
     fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), Mismatch> {
         let numbers = self.numbers();
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);
         let is_start = |row: &Row| is_baseline(row) || numbers.get(&self.identity(&row.key)) == Some(&1);
         let applied: Vec<&Row> = rows.iter().copied().filter(|row| row.state == "applied").collect();
-        // Rows before the row of the channel's first file are ignored: their migrations were squashed into that file.
+        // Start at the row of the channel's first file. The migrations in earlier rows were squashed into that file.
         let start = applied.iter().position(|row| is_start(row)).unwrap_or(0);
         let is_unknown = |row: &&&Row| {
             let is_squashed = floor.is_some_and(|floor| number(&row.key) <= *floor);
@@ -408,7 +413,7 @@ fn lacking<'a>(keys: impl IntoIterator<Item = &'a String>) -> Mismatch {
     ))
 }
 
-/// Lists keys for an error message. They are untrusted, so they are escaped and shortened.
+/// Lists keys for an error message. The keys are untrusted input, so they are escaped and shortened.
 fn names<'a>(keys: impl IntoIterator<Item = &'a String>) -> String {
     let mut keys = keys.into_iter();
     let shown = keys.by_ref().take(NAMED_MAX);

@@ -7,7 +7,7 @@ use crate::File;
 
 pub(crate) const SUM: &str = "atlas.sum";
 
-/// The version and the description in a name without `.sql`. Versions sort as text.
+/// Splits a file name (without `.sql`) into its version and its description. Versions sort as text.
 pub(crate) fn parts(name: &str) -> (&str, &str) {
     name.split_once('_').unwrap_or((name, ""))
 }

@@ -30,7 +30,7 @@ const EVENTS: [(&str, Phase); 10] = [
     ("afterMigrate", Phase::End),
 ];
 
-/// The phase of a name such as `afterMigrate__grants`. `None` if it is not a callback that Reeve runs.
+/// The phase in which a callback such as `afterMigrate__grants` runs. `None` if Reeve runs no callback by that name.
 pub fn phase(name: &str) -> Option<Phase> {
     order(name).map(|(phase, _)| phase)
 }

@@ -20,7 +20,7 @@ pub fn pack(bytes: &[u8]) -> Vec<Vec<u8>> {
     packed.chunks(CHUNK_BYTES_MAX).map(<[u8]>::to_vec).collect()
 }
 
-/// Reverses [`pack`]. Refuses content of more than [`FILE_BYTES_MAX`] without unpacking the rest.
+/// Reverses [`pack`]. Stops and fails as soon as the unpacked content exceeds [`FILE_BYTES_MAX`].
 pub fn unpack<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<u8>, Error> {
     let refuse = |what: String| Error::new("stored file", what, "push the folder again");
     let packed = chunks.into_iter().collect::<Vec<_>>().concat();

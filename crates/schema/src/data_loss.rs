@@ -3,22 +3,22 @@
 use crate::Script;
 use crate::lexer::{Class, Lexer, Token};
 
-/// The maximum depth to which SQL nested in string literals is read, such as an `EXECUTE` inside a `DO`.
+/// How many levels of nested string literals are read as SQL. An example of nesting is an `EXECUTE` inside a `DO`.
 const DEPTH_MAX: usize = 4;
-/// What `ALTER TABLE` can drop without losing values.
+/// If one of these words follows `ALTER TABLE ... DROP`, no data is lost.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];
 /// With `CASCADE`, dropping one of these objects also drops tables or columns.
 const CONTAINERS: [&str; 9] =
     ["collation", "domain", "extension", "function", "materialized", "routine", "schema", "type", "view"];
-/// A statement begins after these in PL/pgSQL.
+/// In PL/pgSQL, a new statement begins after each of these keywords.
 const BLOCK_WORDS: [&str; 5] = ["atomic", "begin", "else", "loop", "then"];
-/// Stands for a part of a statement that is computed at run time, as in `format`.
+/// The placeholder for a part of a statement that is computed at run time. SQL's `format` uses the same character.
 const COMPUTED: &str = "%";
 
 impl Script {
     /// The line and the kind of the first statement that can drop data.
     pub fn data_loss(&self) -> Option<(u32, &'static str)> {
-        // The script's own routines that drop data when they are called.
+        // The routines that this script creates and that would drop data if they were called.
         let mut routines: Vec<(String, &'static str)> = Vec::new();
         for statement in &self.statements {
             let words = tokens(&statement.sql);

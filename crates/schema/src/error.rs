@@ -14,7 +14,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// Further problems that the same read found, ten at most.
+    /// Up to ten more problems that were found while reading the same folder or file.
     pub fn others(&self) -> &[String] {
         &self.others
     }
@@ -47,7 +47,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Collects errors, so that one read reports several.
+/// Collects errors, so that several problems can be reported at once.
 #[derive(Default)]
 pub(crate) struct Problems(Option<Error>);
 
@@ -72,7 +72,7 @@ impl Problems {
     }
 }
 
-/// The start of a text, at most `max` characters with the ellipsis.
+/// Shortens a text to at most `max` characters, including the ellipsis that marks the cut.
 pub(crate) fn clip(text: &str, max: usize) -> String {
     if text.chars().nth(max).is_none() {
         return text.to_owned();

@@ -9,7 +9,7 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// Relative to the folder, with `/`.
+    /// The path relative to the folder, with `/` as the separator.
     pub path: String,
     /// The content as on disk. Settings that the tool keeps elsewhere, such as in a Flyway `.sql.conf` file, are
     /// appended as comment lines.
@@ -55,7 +55,7 @@ impl File {
         notes::detach(self).1
     }
 
-    /// Whether the file starts as pg_dump starts its output.
+    /// Whether the file starts with pg_dump's header comment.
     pub(crate) fn has_dump_header(&self) -> bool {
         let mut lines = without_bom(&self.bytes).split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
         lines.next() == Some(b"--") && lines.next() == Some(b"-- PostgreSQL database dump")
@@ -90,7 +90,8 @@ impl File {
                 "remove it, or save the file as UTF-8 if it is UTF-16",
             ));
         }
-        // Markers, COPY rows and line numbers all depend on LF.
+        // Refuse CR-only line endings. The parser relies on LF to find up and down markers, to split COPY rows and to
+        // count lines.
         if memchr(b'\n', bytes).is_none() && memchr(b'\r', bytes.trim_ascii_end()).is_some() {
             return Err(Error::at(
                 &self.path,

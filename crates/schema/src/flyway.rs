@@ -21,7 +21,7 @@ pub(crate) enum Prefix {
 /// A file name without `.sql`, such as `V1_2__add_orders`.
 pub(crate) struct Name {
     pub(crate) prefix: Prefix,
-    /// With dots, as Flyway shows it. Empty for a repeatable migration.
+    /// The version with dots between its parts, as Flyway shows it. Empty for a repeatable migration.
     pub(crate) version: String,
     pub(crate) description: String,
 }
@@ -50,7 +50,8 @@ impl Name {
         })
     }
 
-    /// Whether the name is written for an empty `sqlMigrationPrefix`, like `20240611__add_orders`.
+    /// Whether the name has no prefix letter, like `20240611__add_orders`. Flyway accepts such names if its setting
+    /// `sqlMigrationPrefix` is empty.
     pub(crate) fn lacks_prefix(name: &str) -> bool {
         name.starts_with(|c: char| c.is_ascii_digit()) && name.contains("__")
     }
@@ -60,7 +61,7 @@ impl Name {
     }
 }
 
-// A migration is stored as one file, so the settings of its `.sql.conf` are appended to it as comments.
+// A migration is stored as one file, so the settings from its `.sql.conf` file are appended to the SQL as comments.
 const NO_TRANSACTION: &[u8] = b"\n-- .sql.conf: executeInTransaction=false\n";
 const NO_PLACEHOLDERS: &[u8] = b"\n-- .sql.conf: placeholderReplacement=false\n";
 

@@ -1,7 +1,7 @@
 //! SQL that creates and fills each tool's history table, as the tool itself does.
 //!
-//! A returned string may hold several statements. They need `standard_conforming_strings` on, and work with any
-//! `search_path`.
+//! A returned string may hold several statements. The statements require `standard_conforming_strings = on`, and work
+//! with any `search_path`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::setup::{create_schema, quoted};
 use crate::version_number::{diesel_version, leading_digits, number_and_title};
 use crate::{Kind, Layout, Migration, Setup, atlas, notes};
 
-/// Creates each history's table unless it exists. `None` for a layout without one.
+/// Creates each history's table unless it exists. `None` for a layout without a history table.
 pub fn create_table(setup: &Setup) -> Option<String> {
     let tables: Option<Vec<String>> = setup.each_history().map(|(_, own)| create_one_table(&own)).collect();
     Some(tables?.join("; "))
@@ -131,8 +131,8 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
             )
         }
-        // A file that was merged late must not lower the recorded version, or golang-migrate would run the later files
-        // again.
+        // A file that was merged late may have a lower number than the recorded version. Keep the higher version
+        // then, or golang-migrate would run the later files again.
         Layout::GolangMigrate => format!(
             "DELETE FROM {table} WHERE version <= {version} OR dirty; \
              INSERT INTO {table} (version, dirty) SELECT {version}, false WHERE NOT EXISTS (SELECT FROM {table})",
@@ -155,7 +155,8 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
             "INSERT INTO {table} (version) VALUES ({}) ON CONFLICT DO NOTHING",
             literal(&diesel_version(name)),
         ),
-        // `hash` need not match Atlas's own, because Atlas reads it only to resume a partially applied file.
+        // `hash` need not match the hash that Atlas would write, because Atlas reads the column only to resume a
+        // partially applied file.
         Layout::Atlas => format!(
             "INSERT INTO {table} (version, description, applied, total, executed_at, execution_time, hash, operator_version) \
              VALUES ({}, {}, {count}, {count}, pg_catalog.now(), {}, '{}', 'Reeve') ON CONFLICT DO NOTHING",
@@ -180,7 +181,8 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
     })
 }
 
-/// Removes the record of a version that was rolled back to `previous`. `None` for a layout without a history table.
+/// Removes the record of a version that was rolled back. `previous` is the version that the database is at after the
+/// rollback. Returns `None` for a layout without a history table.
 pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>) -> Option<String> {
     let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
     let name = &migration.name;
@@ -198,7 +200,7 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
         Layout::Diesel | Layout::Supabase | Layout::Atlas => {
             format!("version = {}", literal(&key(setup.layout, migration)?))
         }
-        // golang-migrate's table holds only the highest version, so replace the row with that of `previous`.
+        // golang-migrate's table holds only the highest version, so replace its row with a row for `previous`.
         Layout::GolangMigrate => match previous {
             Some(previous) => format!(
                 "version <= {}; {}",
@@ -213,7 +215,8 @@ pub fn remove(setup: &Setup, migration: &Migration, previous: Option<&Migration>
     Some(format!("DELETE FROM {table} WHERE {condition}"))
 }
 
-/// Gives a repaired version's row the checksum of its new text, so that the tool's own validation passes.
+/// Updates the checksum in a version's row after the version's text was repaired, so that the tool's own validation
+/// passes.
 pub fn update_checksum(setup: &Setup, migration: &Migration) -> Option<String> {
     let (setup, migration) = (&setup.of_history(migration.history.as_ref()), &*migration.in_its_history());
     let (key, file) = (literal(&key(setup.layout, migration)?), &migration.file);
@@ -231,7 +234,7 @@ pub fn update_checksum(setup: &Setup, migration: &Migration) -> Option<String> {
     Some(format!("UPDATE {table} SET checksum = {checksum} WHERE {condition}"))
 }
 
-/// What the history table calls a version.
+/// The key that identifies a version in the tool's history table.
 pub fn key(layout: Layout, migration: &Migration) -> Option<String> {
     let name = &migration.name;
     match layout {

@@ -18,7 +18,7 @@ pub enum Layout {
     Supabase,
     Atlas,
     Hasura,
-    /// Numbered files of no known tool.
+    /// Numbered files that do not belong to any known tool.
     Numbered,
     /// One SQL file, as pg_dump writes it.
     Dump,
@@ -63,7 +63,7 @@ impl Layout {
         }
     }
 
-    /// Whether the tool, with its default settings, applies a new migration that sorts before an applied one.
+    /// Whether the tool, by default, runs a new migration that sorts before an already applied migration.
     pub fn allows_out_of_order(self) -> bool {
         matches!(self, Layout::Prisma | Layout::Sqlx | Layout::Dbmate | Layout::Diesel | Layout::Hasura)
     }

@@ -1,8 +1,8 @@
 //! Reads migration folders as their tools wrote them, and splits their files into statements as psql does.
 //!
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
-//! files that were stored elsewhere. [`lexer`], [`redact`] and [`pg_dump`] also serve the CLI and the servers. Nothing
-//! here connects to a database.
+//! files that were stored elsewhere. The CLI and the servers also use [`lexer`], [`redact`] and [`pg_dump`] directly.
+//! This crate never connects to a database.
 
 pub mod applied;
 mod atlas;

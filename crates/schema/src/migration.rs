@@ -13,7 +13,7 @@ use crate::{Error, File, Layout, Script, atlas, notes, placeholders, sql};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Version,
-    /// Flyway's `R__` file: runs after the versions, and again when it has changed.
+    /// A Flyway `R__` file. It runs after the versions, and runs again whenever it has changed.
     Repeatable,
     Seed,
 }
@@ -31,14 +31,14 @@ pub struct Migration {
     pub up: Script,
     /// The checksums that a pushed version had before it was repaired.
     pub former_checksums: Vec<String>,
-    /// The schema of the additional history that the migration belongs to, if any. Its name and paths then begin with
-    /// `SCHEMA/`.
+    /// If the migration belongs to an additional history (`--history SCHEMA=DIR`), this is that history's schema. The
+    /// migration's name and paths then begin with `SCHEMA/`.
     pub history: Option<String>,
     roles: RoleMap,
 }
 
 impl Migration {
-    /// Splits the up script into statements, and refuses what cannot run in a tenant's database.
+    /// Splits the up script into statements, and refuses statements that cannot run in a tenant's database.
     pub fn parse(
         layout: Layout,
         kind: Kind,

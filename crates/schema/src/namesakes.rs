@@ -9,8 +9,8 @@ use crate::{Layout, Migration, flyway};
 /// How many characters of a description are compared. Flyway shortens descriptions of more than 200 characters.
 const COMPARED_CHARS: usize = 190;
 
-/// Returns the name in `row` if the row records a different migration than `file`. A row with the file's checksum
-/// records the same migration, even under another name.
+/// Returns the name in `row` if the row records a different migration than `file`. If the checksums are equal, the
+/// migration counts as the same, even if the names differ.
 pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> Option<&'a String> {
     let (title, checksum) = match layout {
         Layout::Flyway => {
@@ -32,7 +32,7 @@ pub(crate) fn other_name<'a>(layout: Layout, row: &'a Row, file: &Migration) -> 
     (!row.title.is_empty() && differs(&row.title)).then_some(&row.title)
 }
 
-/// The name of the file that a row of Flyway's table was written for.
+/// Parses the file name that a row of Flyway's history table records.
 pub(crate) fn flyway_script(row: &Row) -> Option<flyway::Name> {
     let file = row.script.rsplit(['/', '\\']).next()?;
     flyway::Name::parse(without_suffix(file, ".sql")?)

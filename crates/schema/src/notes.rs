@@ -1,15 +1,17 @@
-//! Stores metadata that a tool keeps outside a migration's file, as comment lines appended to the file.
+//! Notes are comment lines that Reeve appends to a migration's file. They hold metadata that the migration tool keeps
+//! outside that file.
 //!
-//! A migration is stored as one file, and its checksum must cover everything that decides how it runs.
+//! The metadata goes into the file because a migration is stored as one file, and the file's checksum must cover
+//! everything that affects how the migration runs.
 
 use memchr::memmem;
 
 use crate::File;
 use crate::flyway::Settings;
 
-/// Drizzle's `when` of the journal entry.
+/// The timestamp `when` from the file's entry in Drizzle's journal.
 pub(crate) const WHEN: &str = "when";
-/// From Diesel's `metadata.toml`.
+/// The setting `run_in_transaction` from Diesel's `metadata.toml`.
 pub(crate) const RUN_IN_TRANSACTION: &str = "run_in_transaction";
 
 const START: &str = "\n-- reeve-note: ";

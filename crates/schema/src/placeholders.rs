@@ -8,7 +8,7 @@ use crate::flyway::{self, Settings};
 use crate::migration::check_size;
 use crate::{Error, File, notes, sql};
 
-/// Attaches a note with the value of each placeholder that the file uses. As in Flyway, names ignore case.
+/// Attaches a note with the value of each placeholder that the file uses. As in Flyway, names are case-insensitive.
 pub(crate) fn attach(file: &mut File, values: &[(String, String)]) {
     let mut used = BTreeMap::new();
     for (_, placeholder) in outside_comments(file.text().unwrap_or_default()) {
@@ -57,8 +57,8 @@ pub(crate) fn replace(file: &File) -> Result<Cow<'_, str>, Error> {
     })
 }
 
-/// The placeholders outside comments. Flyway replaces placeholders everywhere, including in strings, but one in a
-/// comment has no effect and needs no value.
+/// The placeholders outside comments. Flyway replaces placeholders everywhere, including in strings. But a placeholder
+/// in a comment has no effect, so Reeve does not require a value for it.
 fn outside_comments(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_comment = sql::comment_test(text);
     flyway::placeholders(text).filter(move |(at, _)| !is_comment(*at))

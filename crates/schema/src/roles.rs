@@ -1,9 +1,9 @@
-//! A channel's role map: which of a tenant's own roles each role name in its files stands for.
+//! A channel's role map. It maps each role name in the channel's files to one of a tenant's own roles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Stands for the tenant's id in a statement whose roles were mapped. The agent replaces it.
+/// The placeholder for the tenant's id in mapped role names. The agent replaces the placeholder with the real id.
 pub const TENANT: &str = "_reeve_tenant_";
 
 /// The roles of Supabase's platform, in addition to those whose names begin with `supabase_`.
@@ -17,7 +17,7 @@ pub enum Role {
     Reader,
     /// The role that runs the migrations and owns the objects.
     Owner,
-    /// Privileges granted to this role reach no client.
+    /// No client gets the privileges that are granted to this role.
     None,
 }
 
@@ -32,14 +32,14 @@ impl Role {
         }
     }
 
-    /// Its name in PostgreSQL, with [`TENANT`] for the tenant's id.
+    /// The role's name in PostgreSQL, with [`TENANT`] in place of the tenant's id.
     pub(crate) fn sql(self) -> String {
         let suffix = match self {
             Role::Application => "",
             Role::Reader => "_read",
             Role::Owner => "_ddl",
-            // Map it to the migration login. That login has no members and already has the owner's privileges, so
-            // grants to it change nothing.
+            // `None` maps to the migration login. That login has no members and already has the owner's privileges,
+            // so grants to the login change nothing.
             Role::None => "_mig",
         };
         format!("{TENANT}{suffix}")
@@ -54,8 +54,8 @@ pub struct RoleMap {
 }
 
 impl RoleMap {
-    /// Builds a map from pairs of a name and a [`Role`] as text. A name whose role this release does not know stays
-    /// unmapped.
+    /// Builds a map from pairs of strings: a name and its [`Role`]. If this release does not know the role, the name
+    /// stays unmapped.
     pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> RoleMap {
         let known = pairs.into_iter().filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
         RoleMap { names: Arc::new(known.collect()), knows_supabase: false }
@@ -78,7 +78,7 @@ impl RoleMap {
         self.names.is_empty()
     }
 
-    /// The names that stand for a role.
+    /// The names that are mapped to `role`.
     pub fn names_of(&self, role: Role) -> Vec<&str> {
         self.names.iter().filter(|(_, one)| **one == role).map(|(name, _)| name.as_str()).collect()
     }

@@ -1,20 +1,20 @@
-//! Finds the up and down sections that comments mark inside one file.
+//! Finds the up and down sections of a file, which are marked by comments such as `-- migrate:up`.
 //!
-//! Like the migration tools, it matches entire lines and does not parse the SQL around them.
+//! Like the migration tools, this module matches entire lines and does not parse the surrounding SQL.
 
 use memchr::memmem;
 
 use crate::Error;
 use crate::file::newlines;
 
-/// A stretch of a file. No statement continues from one piece into the next.
+/// A contiguous part of a file. No statement continues from one piece into the next.
 #[derive(Clone, Copy)]
 pub(crate) struct Piece<'a> {
     pub(crate) text: &'a str,
     pub(crate) line: u32,
 }
 
-/// What the tool runs in one transaction, unless `no_transaction` is set.
+/// A part of a file that the tool runs in one transaction, unless `no_transaction` is set.
 #[derive(Default)]
 pub(crate) struct Section<'a> {
     pub(crate) pieces: Vec<Piece<'a>>,
@@ -189,7 +189,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// The lines that start with two dashes: their offset, and the rest of the line.
+/// For each line that starts with two dashes, returns the line's offset and the text after the dashes.
 fn comment_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let later = memmem::find_iter(text.as_bytes(), b"\n--").map(|at| at + 1);
     let starts = text.starts_with("--").then_some(0).into_iter().chain(later);

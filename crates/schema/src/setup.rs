@@ -9,19 +9,19 @@ use crate::{Action, Layout, Migration, Script, Statement};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     pub layout: Layout,
-    /// Schema names. Empty: PostgreSQL's default.
+    /// Schema names. If the list is empty, PostgreSQL's default `search_path` applies.
     search_path: Vec<String>,
     /// The history table's schema and name, if they are not the tool's defaults.
     history: Option<(String, String)>,
     /// The schemas of the channel's additional histories.
     pub histories: BTreeSet<String>,
     pub roles: RoleMap,
-    /// `None` if no operator has chosen. Grants are then automatic.
+    /// `None` if the operator has not chosen a mode. Grants are then automatic.
     pub grants: Option<Grants>,
-    /// With `None`, Reeve refuses a table that has row-level security but no policy for the application.
+    /// If this is `None`, Reeve refuses a table that has row-level security but no policy for the application.
     pub without_policies: Option<WithoutPolicies>,
-    /// Patterns of the tables whose reads and writes are audited. `None` if they are unknown; the database's audit
-    /// settings are then left unchanged.
+    /// Name patterns for the tables whose reads and writes are audited. `None` if the patterns are unknown. The
+    /// database's audit settings are then left unchanged.
     pub audited_tables: Option<Vec<String>>,
 }
 
@@ -29,7 +29,7 @@ pub struct Setup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grants {
     Automatic,
-    /// Only those that a file grants.
+    /// The application has only the privileges that a migration file grants.
     Stated,
 }
 
@@ -62,7 +62,7 @@ impl Setup {
         }
     }
 
-    /// The setup of a single history: the additional history in `schema`, or the main history for `None`.
+    /// The setup of the additional history in `schema`. If `schema` is `None`, returns the setup of the main history.
     pub fn of_history(&self, schema: Option<&String>) -> Setup {
         let mut own = Setup { histories: BTreeSet::new(), ..self.clone() };
         if let Some(schema) = schema {
@@ -95,13 +95,13 @@ impl Setup {
         }
     }
 
-    /// The schema in which the agent creates an extension, unless the statement names one.
+    /// The schema in which the agent creates an extension if `CREATE EXTENSION` does not name a schema.
     pub fn extension_schema(&self) -> &str {
         let first = self.search_path.first().filter(|_| self.search_path.iter().all(|name| name != "public"));
         first.map_or("public", String::as_str)
     }
 
-    /// The history table with its schema, as SQL. `None` for a layout without one.
+    /// The history table's qualified name, as SQL. `None` for a layout without a history table.
     pub fn history_table(&self) -> Option<String> {
         let default = self.layout.history_table()?;
         Some(match &self.history {
@@ -117,7 +117,8 @@ impl Setup {
         Some(chosen.map_or(default, |(schema, name)| (schema.as_str(), name.as_str())))
     }
 
-    /// The statement that gives a session the channel's `search_path`, if it has one.
+    /// The statement that gives a session the channel's `search_path`. `None` if the channel does not set a
+    /// `search_path`.
     pub fn set_search_path(&self) -> Option<String> {
         let names: Vec<String> = self.search_path.iter().map(|name| quoted(name)).collect();
         (!names.is_empty()).then(|| format!("SET search_path = {}", names.join(", ")))

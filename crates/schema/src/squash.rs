@@ -9,11 +9,11 @@ use crate::{Error, Folder, Layout, Migration, atlas};
 #[derive(Clone, Debug)]
 pub struct Baseline {
     pub migration: Migration,
-    /// The channel's numbers of the versions that it replaces.
+    /// The versions that the baseline replaces, by their numbers in the channel.
     pub versions: BTreeSet<u32>,
 }
 
-/// A file that a channel has.
+/// A file that was already pushed to a channel.
 #[derive(Clone, Copy, Debug)]
 pub struct Stored<'a> {
     pub name: &'a str,
@@ -25,12 +25,12 @@ pub struct Stored<'a> {
 pub struct Squash<'a> {
     pub baseline: &'a Migration,
     pub stands_for: Vec<String>,
-    /// The folder's versions, excluding the baseline and including the squashed files that the folder still has.
+    /// The folder's versions, without the baseline. Squashed files are included if they are still in the folder.
     pub versions: Vec<&'a Migration>,
 }
 
-/// Plans the squash, if the folder has one. A Flyway baseline is recognised by its name. In other layouts, `is_asked`
-/// marks the first file as a baseline.
+/// Plans the squash if the folder has a baseline. A Flyway baseline is recognised by its name, and an Atlas checkpoint
+/// by its directive. Otherwise the first file is a baseline only if `is_asked` is true (`--squash`).
 ///
 /// `stood_for` names the versions that the channel's current `baseline` replaces.
 pub fn plan<'a>(
@@ -69,8 +69,9 @@ pub fn plan<'a>(
     }
     let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
     let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
-    // A version that was merged late also counts as squashed. If the folder lacks any other of the channel's versions,
-    // the checkout is outdated, and the registry refuses the push.
+    // The versions before `first_kept` are squashed. A version that was merged late comes after `first_kept` in the
+    // channel, but has an earlier name. It also counts as squashed if the folder lacks it. Any other missing version
+    // means that the checkout is outdated, and the registry then refuses the push.
     let is_merged_late = |stored: &Stored<'_>| {
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };
@@ -81,7 +82,7 @@ pub fn plan<'a>(
         return Err(Error::new(
             &first.file.path,
             "the folder's first file squashes nothing",
-            "put one file with the whole schema in place of the oldest ones, or leave out --squash",
+            "replace the oldest files with one file that holds their entire schema, or leave out --squash",
         ));
     }
     Ok(Some(Squash { baseline: first, stands_for, versions: rest.iter().collect() }))
@@ -100,7 +101,8 @@ fn of_atlas<'a>(
     let mut versions = Vec::new();
     for (name, parsed) in &folder.squashed {
         let version = parsed.as_ref().map_err(Error::clone)?;
-        // An earlier checkpoint is a version only if the channel begins with it.
+        // An earlier checkpoint is pushed as a version only in the first push, where it becomes the channel's first
+        // version.
         if stored.is_empty() || !atlas::is_checkpoint(&version.file) {
             versions.push(version);
             stands_for.insert(name);

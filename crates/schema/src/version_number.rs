@@ -15,7 +15,8 @@ impl Version {
         Version(parts)
     }
 
-    /// The version of a name without its suffix, in a layout whose names start with a number.
+    /// Parses the version in `name`, which is a file name without its suffix. Use this only for layouts whose file
+    /// names start with a number.
     pub(crate) fn of(layout: Layout, name: &str) -> Option<Version> {
         let digits = leading_digits(name);
         let fits = match layout {
@@ -32,13 +33,14 @@ impl Version {
     }
 }
 
-/// Splits `20240611_add_orders`. The tools store the number as a bigint.
+/// Splits a name such as `20240611_add_orders` into number and title. The number is an `i64`, because the migration
+/// tools store it as a bigint.
 pub(crate) fn number_and_title(name: &str) -> Option<(i64, &str)> {
     let (number, title) = name.split_once('_').filter(|(number, _)| is_number(number))?;
     Some((number.parse().ok()?, title))
 }
 
-/// `20240611120000` for Diesel's folder `2024-06-11-120000_add_orders`.
+/// The version in the name of a Diesel folder. For example, `2024-06-11-120000_add_orders` gives `20240611120000`.
 pub(crate) fn diesel_version(name: &str) -> String {
     name.split('_').next().unwrap_or_default().replace('-', "")
 }
@@ -51,7 +53,7 @@ pub(crate) fn is_number(text: &str) -> bool {
     !text.is_empty() && leading_digits(text) == text
 }
 
-/// Sorts `2_b` before `10_a`.
+/// A sort key that compares digits as numbers, so that `2_b` sorts before `10_a`.
 pub(crate) fn natural_key(mut text: &str) -> Vec<(usize, String)> {
     let mut key = Vec::new();
     while !text.is_empty() {

@@ -1,4 +1,4 @@
-//! Starts a real Vault in development mode, or moto to imitate AWS KMS, on a free loopback port.
+//! Starts a key service on a free loopback port: a real Vault in development mode, or moto, which imitates AWS KMS.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -19,7 +19,7 @@ path "transit/decrypt/reeve" { capabilities = ["update"] }"#;
 /// An unsigned token for the service account `reeve/registry`. Vault asks Kubernetes to verify it.
 const JWT: &str = "eyJhbGciOiJSUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJrIiwic3ViIjoic3lzdGVtOnNlcnZpY2VhY2NvdW50OnJlZXZlOnJlZ2lzdHJ5IiwiYXVkIjpbInZhdWx0Il0sImt1YmVybmV0ZXMuaW8iOnsibmFtZXNwYWNlIjoicmVldmUiLCJzZXJ2aWNlYWNjb3VudCI6eyJuYW1lIjoicmVnaXN0cnkiLCJ1aWQiOiIxIn19fQ.c2ln";
 
-/// A server process, which ends when this is dropped.
+/// A server process. Dropping this value kills the process.
 struct Process {
     child: Child,
     port: u16,
@@ -88,7 +88,7 @@ impl Process {
     }
 }
 
-/// Vault with the transit key `reeve`, and a policy that may only use that key.
+/// A Vault server with the transit key `reeve`, and with a policy that only allows the use of that key.
 pub struct Vault(Process);
 
 impl Vault {
@@ -162,7 +162,7 @@ impl Vault {
         self.write("sys/unseal", json!({"key": key.context("no unseal key")?.1.trim()})).map(drop)
     }
 
-    /// Starts a log of requests, for [`transit_calls`].
+    /// Enables Vault's audit log, and returns the log's path for use with [`transit_calls`].
     pub fn audit(&self) -> Result<PathBuf> {
         let path = self.0.folder.path().join("audit");
         self.write("sys/audit/file", json!({"type": "file", "options": {"file_path": path}}))?;
@@ -182,7 +182,7 @@ pub fn calls(audit: &Path, path: &str) -> Result<usize> {
     Ok(fs::read_to_string(audit)?.lines().filter(is_call).count())
 }
 
-/// Starts a server that redirects each request to `active`, as a standby does, and returns its address.
+/// Starts a server that redirects each request to `active`, as a Vault standby does. Returns the new server's address.
 pub fn standby_of(active: String) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = format!("http://{}", listener.local_addr()?);
@@ -265,7 +265,7 @@ impl Kms {
         Ok(response)
     }
 
-    /// Makes a call of the KMS API.
+    /// Calls the KMS API.
     pub fn call(&self, action: &str, body: Value) -> Result<Value> {
         let headers = format!(
             "X-Amz-Target: TrentService.{action}\r\nContent-Type: application/x-amz-json-1.1\r\n\
@@ -280,7 +280,7 @@ impl Kms {
         Ok(created["KeyMetadata"]["KeyId"].as_str().context("no key id")?.to_owned())
     }
 
-    /// Ends the server, and keeps the files with the access keys.
+    /// Kills the server, but keeps the files that hold the access keys.
     pub fn stop(&mut self) -> Result<()> {
         self.process.child.kill()?;
         Ok(self.process.child.wait().map(drop)?)

@@ -7,7 +7,7 @@ pub mod s3;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 
-/// Adds the running test to the list of skipped ones that `make test` prints at its end.
+/// Records the running test as skipped. `make test` prints the list of skipped tests when it finishes.
 pub fn skip(why: &str) -> io::Result<()> {
     let line = format!("{}: {why}\n", std::thread::current().name().unwrap_or("a test"));
     print!("skipped: {line}");

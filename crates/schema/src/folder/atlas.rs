@@ -1,4 +1,5 @@
-//! Reads an Atlas folder: files in the order of their names, checked against `atlas.sum`, and starting at the last checkpoint.
+//! Reads an Atlas folder and checks its files against `atlas.sum`. The files run in name order, starting at the last
+//! checkpoint.
 
 use sha2::{Digest, Sha256};
 
@@ -45,7 +46,8 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     Ok(())
 }
 
-/// Verifies `atlas.sum`. Each line holds a cumulative hash of the names and contents of all files up to that one.
+/// Verifies `atlas.sum`. Each line names a file and holds a cumulative hash, which covers the names and contents of
+/// that file and of all earlier files.
 fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<(), Error> {
     let mut listed = sum.text()?.lines().filter_map(|line| line.trim_end().rsplit_once(" h1:"));
     // Also hash the files with CRLF read as LF, because a Git checkout may have changed the line endings.

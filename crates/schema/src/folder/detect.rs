@@ -28,7 +28,7 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     if has(MANIFEST) {
         Ok(Layout::Manifest)
     } else if let Some(tool) = unsupported_tool(root, entries) {
-        let what = format!("this is a folder of {tool}, whose order and history Reeve does not read");
+        let what = format!("this is a folder of {tool}, and Reeve cannot read that tool's order or history");
         Err(Error::new(
             &root.display().to_string(),
             what,
@@ -62,7 +62,7 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
     }
 }
 
-/// Refuses a guessed layout under which most of the folder's scripts would not run.
+/// Refuses a guessed layout if it would leave out most of the folder's scripts.
 pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
     // These layouts list their files explicitly, or refuse a file that they do not recognise.
     if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas) {
@@ -177,7 +177,7 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
     Ok(layout)
 }
 
-/// The tool that the nearest project file suggests, inside the folder's repository.
+/// Guesses the tool from the nearest `go.mod` or `Cargo.toml`. The search stops at the root of the Git repository.
 fn project_tool(root: &Path) -> Option<Layout> {
     for folder in root.canonicalize().ok()?.ancestors().take(1 + PARENTS_MAX) {
         if folder.join("go.mod").is_file() {

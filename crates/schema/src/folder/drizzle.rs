@@ -1,4 +1,5 @@
-//! Reads a Drizzle folder by `meta/_journal.json`. As with Drizzle, a file that the journal does not list never runs.
+//! Reads the files that a Drizzle folder lists in `meta/_journal.json`. Like Drizzle, Reeve never runs an unlisted
+//! file.
 
 use std::collections::{HashMap, HashSet};
 
@@ -53,8 +54,8 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
         }
         if when <= latest {
             plan.warnings.push(format!(
-                "{} is not dated after the entries before it, so Drizzle skips it in a database that has those; \
-                 Reeve runs it",
+                "{} is not dated after the earlier journal entries. Drizzle skips it in a database that has \
+                 applied those entries, but Reeve runs it",
                 path.replace(char::is_control, " ")
             ));
         }

@@ -8,8 +8,8 @@ use crate::migration::misnamed;
 use crate::version_number::{leading_digits, number_and_title};
 use crate::{Error, Kind, Layout};
 
-/// Whether this is a Hasura up script. Hasura's folder names begin with 13 digits (milliseconds since 1970). That tells
-/// them from Diesel's, which begin with 14 digits or with a dashed date.
+/// Whether this is a Hasura up script. Hasura's folder names begin with 13 digits (milliseconds since 1970), whereas
+/// Diesel's folder names begin with 14 digits or with a dashed date.
 pub(super) fn is_up(entry: &Entry) -> bool {
     let is_named = |(folder, rest): (&str, &str)| {
         leading_digits(folder).len() == 13 && ["up.sql", "up.yaml"].contains(&rest)

@@ -1,7 +1,7 @@
 //! Joins several migration histories, each with a schema and a history table of its own, into one list of files.
 //!
-//! The files of an additional history are named `SCHEMA/NAME`. In a first push they come before those of the main
-//! folder.
+//! The files of an additional history are named `SCHEMA/NAME`. In the first push, these files come before the files of
+//! the main folder.
 
 use std::path::Path;
 

@@ -10,13 +10,13 @@ use crate::migration::check_size;
 use crate::version_number::without_suffix;
 use crate::{Error, File};
 
-/// Stops the walk of a folder that was named by mistake, such as a whole project.
+/// The listing fails after this many entries, in case the user named the wrong folder, such as an entire project.
 const ENTRIES_MAX: usize = 10 * FILES_MAX;
 
 /// A file that has not been read yet.
 #[derive(Clone)]
 pub(super) struct Entry {
-    /// Relative to the folder, with `/`.
+    /// The path relative to the folder, with `/` as the separator.
     pub(super) path: String,
     pub(super) location: PathBuf,
     pub(super) size: u64,
@@ -60,7 +60,7 @@ impl Entry {
     }
 }
 
-/// The files below `root`, sorted by path. Hidden files are skipped, and so is the canonical path `except`.
+/// The files below `root`, sorted by path. Skips hidden files and `except`, which must be a canonical path.
 pub(super) fn list(root: &Path, except: Option<&Path>) -> Result<Vec<Entry>, Error> {
     let is_excepted = |location: &Path| {
         except.is_some_and(|except| location.canonicalize().is_ok_and(|real| real == except))
@@ -69,7 +69,7 @@ pub(super) fn list(root: &Path, except: Option<&Path>) -> Result<Vec<Entry>, Err
     let mut folders = vec![(String::new(), root.to_owned())];
     while let Some((prefix, folder)) = folders.pop() {
         let failed = |error| unreadable(&folder.display().to_string(), &error);
-        // A link may lead back to a folder that was listed already.
+        // A symbolic link may point to a folder that was already listed.
         if !visited.insert(folder.canonicalize().map_err(failed)?) {
             continue;
         }

@@ -46,7 +46,7 @@ pub(super) fn plan(root: &Path, entries: &[Entry], plan: &mut Plan) -> Result<()
     plan.files = planned(root, manifest.version, Kind::Version)?;
     plan.files.extend(planned(root, manifest.seed, Kind::Seed)?);
 
-    // Compared by their real paths, as a listed file may be reached through a link.
+    // Compare canonical paths, because versions.toml may list a file through a symbolic link.
     let real = |entry: &Entry| entry.location.canonicalize().ok();
     let listed: HashSet<_> = plan.files.iter().map(|file| real(&file.up)).collect();
     let mut problems = Problems::default();
@@ -60,7 +60,8 @@ pub(super) fn plan(root: &Path, entries: &[Entry], plan: &mut Plan) -> Result<()
     problems.finish()
 }
 
-/// Treats a Prisma folder with a `versions.toml` as Prisma's, so that its history table is filled.
+/// Switches to the Prisma layout if `versions.toml` lists Prisma migrations, so that Reeve fills Prisma's history
+/// table.
 pub(super) fn recognise_prisma(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let folder = |file: &Planned| {
         Some(file.up.path.strip_suffix("/migration.sql").filter(|name| !name.contains('/'))?.to_owned())
@@ -97,7 +98,7 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
                 "put it inside",
             ));
         }
-        // versions.toml allows duplicate names and a channel does not, so append the number to a duplicate.
+        // Names must be unique in a channel, but not in versions.toml. So append the number to a duplicate name.
         while name.is_empty() || !names.insert(name.clone()) {
             name = format!("{name}_{number}");
         }

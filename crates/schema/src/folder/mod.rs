@@ -23,20 +23,21 @@ use crate::{Error, File, Kind, Layout, Migration, notes, placeholders};
 const MANIFEST: &str = "versions.toml";
 const PRISMA_LOCK: &str = "migration_lock.toml";
 const WARNINGS_MAX: usize = 20;
-/// The name under which the bootstrap script is recorded. It cannot collide with a seed's, as hidden files are skipped.
+/// The name under which the bootstrap script is recorded. No seed can have this name, because files that start with a
+/// dot are skipped.
 const BOOTSTRAP: &str = ".bootstrap";
 
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub layout: Layout,
-    /// In execution order, like the repeatables and the seeds. Never empty.
+    /// Never empty. The versions, the repeatables and the seeds are each listed in execution order.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// Runs before the first version. It is read and recorded as a seed is.
+    /// A script that runs before the first version. It is read and recorded in the same way as a seed.
     pub bootstrap: Option<Migration>,
-    /// The versions that a baseline or checkpoint replaces, with their names. Only a channel that is older than the
-    /// baseline needs them.
+    /// The versions that a baseline or checkpoint replaces, with their names. They are needed only if the channel was
+    /// created before the baseline.
     pub squashed: Vec<(String, Result<Migration, Error>)>,
     /// `channel` in versions.toml.
     pub manifest_channel: Option<String>,
@@ -46,7 +47,7 @@ pub struct Folder {
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Detected if not given.
+    /// If this is `None`, the layout is detected from the folder.
     pub layout: Option<Layout>,
     /// An SQL file, or a folder of them.
     pub seed: Option<PathBuf>,
@@ -54,7 +55,7 @@ pub struct Options {
     pub locations: Vec<PathBuf>,
     /// The names and values of Flyway's placeholders. If a name occurs twice, the later value wins.
     pub placeholders: Vec<(String, String)>,
-    /// `${...}` in a Flyway file is plain text.
+    /// Treats `${...}` in a Flyway file as plain text instead of a placeholder.
     pub no_placeholders: bool,
     pub roles: RoleMap,
     /// An SQL file.
@@ -235,7 +236,7 @@ impl Plan {
         }
         if layout == Layout::Supabase && options.roles.is_empty() {
             let skipped = "privileges and ownership for Supabase's own roles, such as anon and postgres, are skipped; \
-                 to apply them for one role, map it, as in --role authenticated=application";
+                 to apply them for a role, map that role, as in --role authenticated=application";
             plan.warnings.insert(0, skipped.to_owned());
         }
         if layout != Layout::Drizzle && entries.iter().any(|entry| entry.path == drizzle::JOURNAL) {
@@ -253,7 +254,7 @@ impl Plan {
         if self.files.iter().any(|file| file.kind == Kind::Seed) {
             return refuse(
                 "versions.toml lists seeds already",
-                "list this one there too, and leave out --seed",
+                "add this seed to versions.toml, and leave out --seed",
             );
         }
         let mut entries = Vec::new();
@@ -360,7 +361,8 @@ impl Plan {
     fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {
         let mut file = entry.read()?;
         if let Some((key, value)) = &planned.note {
-            // Validate the text first: the note adds LFs, which would defeat the check for CR-only line endings.
+            // Validate the text before attaching the note. The note adds LFs, so afterwards a file with CR-only line
+            // endings would no longer be detected.
             if entry.location == planned.up.location {
                 file.text()?;
             }

@@ -143,7 +143,8 @@ pub(super) fn flyway(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
             None => problems.add(misnamed(Layout::Flyway, &entry.path)),
         }
     }
-    // On an empty database Flyway starts at the newest baseline, and skips everything up to its version.
+    // On an empty database, Flyway starts at the newest baseline, and skips all other files up to that baseline's
+    // version.
     if let Some((version, (name, entry))) = baselines.ups.pop_last() {
         let skipped = versions.ups.range(..=&version).count() + baselines.ups.len();
         if skipped > 0 {
@@ -250,7 +251,8 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let top = || entries.iter().filter(|entry| !entry.is_nested());
     let mut dumps: Vec<&Entry> = top().filter(|entry| entry.stem().is_some()).collect();
     if dumps.is_empty() {
-        // Select archives too: reading one fails with an error that explains how to convert it.
+        // Select archives too, although Reeve cannot run them. Reading an archive fails with an error that tells the
+        // user how to convert it.
         let endings =
             [".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat"];
         dumps.extend(
@@ -271,8 +273,8 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     Ok(())
 }
 
-/// Plans a dump that is followed by numbered versions. The dump is the file without a number or, if all files are
-/// numbered, the first one.
+/// Plans a dump that is followed by numbered versions. The dump is the file without a number. If all files are
+/// numbered, the dump is the first file.
 fn dump_and_versions(entries: &[Entry], files: &[&Entry], plan: &mut Plan) -> Result<(), Error> {
     let mut unnumbered = files.iter().filter(|entry| leading_digits(entry.name()).is_empty());
     let dump = unnumbered.next();

@@ -1,4 +1,4 @@
-//! Decodes the blocks that follow a custom archive's table of contents, from input that arrives in parts of any size.
+//! Decodes the blocks that follow a custom archive's table of contents. The input may arrive in parts of any size.
 //!
 //! ```text
 //! rows:           kind, entry's id, data
@@ -11,12 +11,13 @@ use zstd::stream::raw::{Decoder, Operation};
 
 use super::{Compression, Error, LARGE_OBJECTS_BLOCK, ROWS_BLOCK, int_from};
 
-/// Bounds how much is decompressed beyond what the caller wants.
+/// How many compressed bytes are decoded at a time. A small value keeps the output from growing far beyond the size
+/// that the caller asked for.
 const COMPRESSED_PIECE_BYTES: usize = 1 << 10;
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// An incremental decoder. Each method consumes bytes from the front of `input`. `None` means that it consumed all of
-/// them and needs more: call the same method again with the bytes that follow.
+/// An incremental decoder. Each method consumes bytes from the front of `input`. A method returns `None` if it has
+/// consumed all of `input` and needs more. Then call the same method again with the next bytes.
 pub struct Blocks {
     compression: Compression,
     /// The start of a number that was split between two inputs.
@@ -40,7 +41,8 @@ impl Blocks {
         }
     }
 
-    /// Reads an integer. In a block of large objects, it is the next object's OID (signed), or 0 after the last object.
+    /// Reads an integer. In a block of large objects, the integer is the next object's OID (signed), or 0 after the
+    /// last object.
     pub fn int(&mut self, input: &mut &[u8]) -> Result<Option<i64>, Error> {
         self.array::<5>(input).map(int_from).transpose()
     }
@@ -158,7 +160,7 @@ mod tests {
     use super::*;
     use crate::pg_dump::int_bytes;
 
-    /// Decodes data that is stored in one piece, from inputs of `input_bytes` each.
+    /// Stores `stored` as one piece of data, and feeds it to the decoder `input_bytes` bytes at a time.
     fn decode(compression: Compression, stored: &[u8], input_bytes: usize) -> Result<Vec<u8>, Error> {
         let data = [&int_bytes(stored.len() as i64)[..], stored, &int_bytes(0)[..]].concat();
         let (mut blocks, mut out, mut has_more) = (Blocks::new(compression), Vec::new(), None);

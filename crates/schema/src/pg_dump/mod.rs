@@ -33,7 +33,7 @@ pub enum Error {
     NotAnArchive,
     /// The format's major and minor version, which this release does not support.
     UnknownVersion(u8, u8),
-    /// It is the `toc.dat` of a directory or a tar archive.
+    /// The source is not a custom archive, but the `toc.dat` of a directory or tar archive.
     NotCustom,
     Lz4,
     Damaged,
@@ -48,7 +48,7 @@ pub enum Compression {
     Zstd,
 }
 
-/// What precedes the entries.
+/// The archive's header, which precedes the entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     version: u8,
@@ -66,7 +66,7 @@ pub struct Entry {
     /// The object's OID in the database that was dumped.
     pub oid: Vec<u8>,
     pub name: Vec<u8>,
-    /// Such as `TABLE` or `TABLE DATA`.
+    /// The entry's type, such as `TABLE` or `TABLE DATA`.
     pub kind: Vec<u8>,
     pub section: i64,
     pub create: Vec<u8>,
@@ -76,14 +76,15 @@ pub struct Entry {
     pub tablespace: Vec<u8>,
     pub owner: Vec<u8>,
     pub has_oids: bool,
-    /// In a custom archive, whether a block holds its data.
+    /// In a custom archive, whether the entry has a data block.
     pub has_block: bool,
-    /// In a directory or a tar archive, the file with its data.
+    /// In a directory or tar archive, the name of the file that holds the entry's data.
     pub file: Vec<u8>,
 }
 
 impl Header {
-    /// `is_custom`: the source must be a custom archive. Otherwise it is a `toc.dat`.
+    /// Reads the header. If `is_custom` is true, the source must be a custom archive. Otherwise the source is a
+    /// `toc.dat`.
     pub fn read(source: &mut dyn Read, is_custom: bool) -> Result<Header, Error> {
         let start: [u8; 11] = array(source)?;
         // The bytes after the magic: major version, minor version, revision, integer size, offset size, format.
@@ -194,7 +195,7 @@ fn array<const N: usize>(source: &mut dyn Read) -> Result<[u8; N], Error> {
     bytes(source, N as u64)?.try_into().map_err(|_| Error::Damaged)
 }
 
-/// Allocates only for the bytes that arrive, since a damaged length may be huge.
+/// Reads `length` bytes. The buffer grows only as bytes arrive, because a damaged archive may give a huge `length`.
 fn bytes(source: &mut dyn Read, length: u64) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let found = source.take(length).read_to_end(&mut bytes).map_err(Error::Io)?;

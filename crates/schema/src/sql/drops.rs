@@ -1,4 +1,4 @@
-//! Lists the objects that a script drops or empties, for a person who decides whether to run it.
+//! Lists the objects that a script drops or empties, so that a person can decide whether to run the script.
 
 use super::Script;
 use super::keywords::KeywordMatcher;
@@ -19,8 +19,8 @@ const LONG_KINDS: [&[&str]; 9] = [
 ];
 
 impl Script {
-    /// The dropped objects, such as `table visit` and `column ward.floor`. Code that the script runs is listed as not
-    /// checked.
+    /// The dropped objects, such as `table visit` and `column ward.floor`. A statement that can run other code, such
+    /// as `DO` or `CALL`, is listed as "not checked".
     pub fn drops(&self) -> Vec<String> {
         let mut all = Vec::new();
         for statement in &self.statements {

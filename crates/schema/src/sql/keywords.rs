@@ -6,7 +6,7 @@ use super::lexer::{Class, Token};
 pub(super) struct KeywordMatcher<'a>(pub(super) &'a [Token<'a>]);
 
 impl<'a> KeywordMatcher<'a> {
-    /// What follows the given keywords, if the words start with them.
+    /// If the tokens start with `keywords`, returns the remaining tokens.
     pub(super) fn after(self, keywords: &[&str]) -> Option<KeywordMatcher<'a>> {
         let (head, rest) = self.0.split_at_checked(keywords.len())?;
         head.iter().zip(keywords).all(|(token, keyword)| token.is(keyword)).then_some(KeywordMatcher(rest))
@@ -16,12 +16,12 @@ impl<'a> KeywordMatcher<'a> {
         self.after(keywords).is_some()
     }
 
-    /// What follows the first word, if it is one of `choices`.
+    /// If the first token is one of `choices`, returns the remaining tokens.
     pub(super) fn after_any(self, choices: &[&str]) -> Option<KeywordMatcher<'a>> {
         choices.iter().find_map(|choice| self.after(&[choice]))
     }
 
-    /// Passes over optional keywords.
+    /// Skips `keywords` if the tokens start with them.
     pub(super) fn skip(self, keywords: &[&str]) -> KeywordMatcher<'a> {
         self.after(keywords).unwrap_or(self)
     }
@@ -30,7 +30,7 @@ impl<'a> KeywordMatcher<'a> {
         self.after_any(choices).unwrap_or(self)
     }
 
-    /// What follows the first occurrence of the keywords. A word after a dot is a name, not a keyword.
+    /// Returns the tokens after the first occurrence of `keywords`. A word after a dot is a name, not a keyword.
     pub(super) fn find(self, keywords: &[&str]) -> Option<KeywordMatcher<'a>> {
         (0..self.0.len())
             .filter(|at| *at == 0 || !self.0[at - 1].is("."))
@@ -41,7 +41,7 @@ impl<'a> KeywordMatcher<'a> {
         self.find(keywords).is_some()
     }
 
-    /// The first word as a name or value, and what follows it.
+    /// Reads the first token as a name or value, and also returns the remaining tokens.
     pub(super) fn value(self) -> Option<(String, KeywordMatcher<'a>)> {
         let (first, rest) = self.0.split_first()?;
         (first.class != Class::Symbol).then(|| (first.value(), KeywordMatcher(rest)))

@@ -1,4 +1,4 @@
-//! Cuts SQL into tokens by PostgreSQL's lexical rules, as far as they decide where a statement ends.
+//! Splits SQL into tokens. The lexer implements enough of PostgreSQL's lexical rules to find where a statement ends.
 
 use memchr::{memchr, memchr2, memmem};
 
@@ -14,7 +14,7 @@ pub enum Class {
     /// Any other single character, and `::`.
     Symbol,
     Comment,
-    /// A quote or comment without an end. It reaches to the end of the text.
+    /// A quote or comment that is never closed. The token extends to the end of the text.
     Unterminated,
 }
 
@@ -35,7 +35,7 @@ impl<'a> Token<'a> {
         self.start + self.text.len()
     }
 
-    /// The name or string that the token stands for. Backslash escapes are left as they are.
+    /// The token's name or string value, without its quotes. Backslash escapes are left as they are.
     pub fn value(&self) -> String {
         let quote = match self.class {
             Class::QuotedName => "\"",
@@ -56,10 +56,11 @@ impl<'a> Token<'a> {
 pub struct Lexer<'a> {
     text: &'a str,
     pub position: usize,
-    /// `standard_conforming_strings`. Without it, a backslash escapes in every string.
+    /// The setting `standard_conforming_strings`. If it is off, a backslash is an escape character in every string.
     pub standard_strings: bool,
-    /// Makes each literal a single token, so that redaction removes all of it: `N'a'`, `X'1F'`, `0xFF`, `.5e-3`, and a
-    /// string with its continuation lines. `$1` is one symbol. [`Token::value`] does not join such lines.
+    /// Makes each literal a single token, so that redaction removes the entire literal. Examples are `N'a'`, `X'1F'`,
+    /// `0xFF`, `.5e-3`, and a string that continues on later lines. [`Token::value`] does not join the parts of a
+    /// continued string. In this mode, `$1` is also a single token, of class `Symbol`.
     pub whole_values: bool,
 }
 
@@ -209,8 +210,8 @@ fn escape_string(rest: &[u8], open: usize) -> Option<usize> {
     }
 }
 
-/// If a string continues on a later line, the length of the gap up to and including the next opening quote. The gap
-/// must contain a line break, and otherwise only white space and `--` comments.
+/// If a string continues on a later line, returns the length of the gap, including the next opening quote. The gap
+/// must contain a line break, and may contain only white space and `--` comments.
 fn continuation(rest: &[u8]) -> Option<usize> {
     let (mut at, mut has_newline) = (0, false);
     loop {

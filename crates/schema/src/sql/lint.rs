@@ -1,6 +1,6 @@
 //! Warns about statements that lock or rewrite a table, drop data, or break running code.
 //!
-//! Squawk finds most of them. This module adds checks for statements that Squawk has no rule for.
+//! The Squawk linter finds most of these statements. This module adds checks where Squawk has no rule.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ use super::units::qualified_name;
 use super::{Script, Statement, squawk};
 use crate::File;
 
-/// A longer statement that is not DDL is assumed to be bulk data, and is not checked.
+/// A statement above this size is assumed to be bulk data and is skipped, unless it is DDL.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// What a statement does to a database that is in use.
@@ -38,22 +38,23 @@ pub struct Warning {
     pub message: &'static str,
 }
 
-/// If a statement has several findings with the same harm, the first in this list is reported.
+/// The Squawk rules that Reeve uses. If a statement breaks several rules with the same [`Harm`], only the rule that
+/// comes first in this list is reported.
 const SQUAWK_RULES: [(Rule, Harm, &str); 18] = [
     (
         Rule::BanDropTable,
         Harm::DropsData,
-        "drops a table with its data; deploy code that no longer uses it first",
+        "drops a table with its data; first deploy code that no longer uses the table",
     ),
     (
         Rule::BanDropColumn,
         Harm::DropsData,
-        "drops a column with its data; deploy code that no longer uses it first",
+        "drops a column with its data; first deploy code that no longer uses the column",
     ),
     (
         Rule::BanDropSchema,
         Harm::DropsData,
-        "drops a schema, and with CASCADE its tables; deploy code that no longer uses it first",
+        "drops a schema, and with CASCADE its tables; first deploy code that no longer uses the schema",
     ),
     (
         Rule::ChangingColumnType,
@@ -139,7 +140,8 @@ const NOT_CHECKED: (&str, Harm, &str) = (
     "not checked for locks and lost data, because it is too long or too deeply nested; review it yourself",
 );
 
-/// Checks one script of a file. Tables that the script itself creates are empty, and get no warning.
+/// Checks one script of a file. Changes to a table that the script itself creates get no warning, because that table
+/// is empty.
 pub fn lint(file: &File, script: &Script) -> Vec<Warning> {
     let source = file.text().unwrap_or_default();
     let lines: Vec<&str> = source.lines().collect();
@@ -187,7 +189,7 @@ fn own_rule(words: KeywordMatcher<'_>) -> Option<(&'static str, Harm, &'static s
         && has_any(&[&["drop", "type"], &["drop", "domain"], &["drop", "extension"]])
     {
         let message =
-            "CASCADE also drops the columns of this type with their data; drop what depends on it by name";
+            "CASCADE also drops the columns of this type with their data; drop each dependent object by name";
         Some(("drop-cascade", Harm::DropsData, message))
     } else if words.starts(&["cluster"])
         || (words.starts(&["vacuum"]) && words.has(&["full"]))
@@ -248,7 +250,7 @@ fn table_key(words: KeywordMatcher<'_>) -> String {
     name.strip_prefix("public.").unwrap_or(&name).to_owned()
 }
 
-/// The tokens outside parentheses, except for the options of VACUUM.
+/// The tokens outside parentheses. For VACUUM, the options in parentheses are included too.
 pub(super) fn outer_tokens(statement: &Statement) -> Vec<Token<'_>> {
     let (mut tokens, mut depth): (Vec<Token<'_>>, usize) = (Vec::new(), 0);
     for token in Lexer::new(&statement.sql).filter(|token| token.class != Class::Comment) {
@@ -277,7 +279,7 @@ fn is_ignored(lines: &[&str], statement: &Statement, rule: &str) -> bool {
 }
 
 impl Harm {
-    /// Its name in JSON output.
+    /// The harm's name in JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Harm::DropsData => "drops_data",

@@ -32,8 +32,10 @@ use crate::sections::{Piece, Section};
 pub struct Script {
     pub statements: Vec<Statement>,
     /// False if the script has the tool's no-transaction marker, its own BEGIN and COMMIT, or a statement that cannot
-    /// run in a transaction. It stays true for a script that is exactly one `BEGIN ... COMMIT` block: the COMMIT is
-    /// dropped, and so is the BEGIN (which becomes `SET TRANSACTION` if it has modes).
+    /// run in a transaction.
+    ///
+    /// The exception is a script that is exactly one `BEGIN ... COMMIT` block. Then the field is true, and the BEGIN
+    /// and COMMIT are removed from `statements`. A BEGIN with transaction modes is replaced by `SET TRANSACTION`.
     pub in_transaction: bool,
     /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` that lasts only until the
     /// next commit.
@@ -44,7 +46,7 @@ pub struct Script {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement {
-    /// The line of the first character of `sql`, in the file.
+    /// The line of the file on which `sql` starts.
     pub line: u32,
     /// The text as written, without leading comments and without the final semicolon.
     pub sql: String,
@@ -81,7 +83,8 @@ impl Statement {
     }
 }
 
-/// Splits SQL that `pg_restore` wrote and that has no `COPY`. Unlike in a migration, no statement is refused.
+/// Splits the output of `pg_restore` into statements. The text must not contain `COPY`. Statements that a migration
+/// may not run are accepted here.
 pub fn split(path: &str, text: &str) -> Result<Vec<Statement>, Error> {
     let mut splitter = Splitter::new(path, Piece { text, line: 1 });
     let mut statements = Vec::new();
@@ -118,7 +121,7 @@ fn parse_section(path: &str, section: &Section<'_>, roles: &RoleMap) -> Result<S
             path,
             line,
             what,
-            "replace it with its value, and remove the ENVSUB annotations",
+            "replace the variable with its value, and remove the ENVSUB annotations",
         ));
     }
     let mut problems = Problems::default();
@@ -228,13 +231,14 @@ pub(crate) fn between_breakpoints(text: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// The line of the first thing in a piece that is not a comment.
+/// The line of the piece's first token, ignoring comments.
 pub(crate) fn first_statement_line(piece: Piece<'_>) -> Option<u32> {
     let token = Lexer::new(piece.text).find(|token| token.class != Class::Comment)?;
     Some(piece.line + newlines(&piece.text.as_bytes()[..token.start]))
 }
 
-/// Tests whether an offset of `text` is inside a comment. Offsets must not decrease from one call to the next.
+/// Returns a function that tests whether an offset in `text` is inside a comment. Offsets must not decrease from one
+/// call of that function to the next.
 pub(crate) fn comment_test(text: &str) -> impl FnMut(usize) -> bool {
     let mut tokens = Lexer::new(text).peekable();
     move |offset| {

@@ -6,10 +6,10 @@ use super::lexer::{Class, Lexer};
 /// length too.
 const LENGTH_MAX: usize = 1_000;
 
-/// Each string, number and unknown name becomes `?`, and the result is one line. Where the end of a literal is in doubt,
-/// the rest is left out.
+/// Replaces each string, number and unknown name with `?`, and returns the statement as one line. If it is unclear
+/// where a literal ends, the rest of the statement is left out.
 ///
-/// `is_known`: whether a keyword or a name, with its quotes if it has any, may be shown.
+/// `is_known` decides whether a keyword or name may be shown. It receives a quoted name with the quotes.
 pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
     let mut out = String::new();
     let mut rest = statement;
@@ -25,7 +25,7 @@ pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
         match class {
             Class::Comment if out.ends_with(' ') => {}
             Class::Comment => out.push(' '),
-            // A doubled quote is shown as two strings.
+            // A string that contains a doubled quote, such as 'O''Neil', is shown as if it were two strings: `??`.
             Class::String => out.push_str(&"?".repeat(LENGTH_MAX.min(text.matches('\'').count() / 2))),
             Class::DollarString | Class::Number | Class::Unterminated => out.push('?'),
             Class::Word | Class::QuotedName if !is_mark && !is_known(text) => out.push('?'),
@@ -52,12 +52,12 @@ fn first_token(sql: &str) -> (Class, &str) {
     }
 }
 
-/// Whether what follows may still be part of a literal.
+/// Whether the text after this token may still be part of a literal.
 fn is_in_doubt(class: Class, text: &str) -> bool {
     let ends_with_escape = |part: &str| (part.len() - part.trim_end_matches('\\').len()) % 2 == 1;
     match class {
         Class::Unterminated => true,
-        // A backslash may escape a quote or not, depending on a setting.
+        // Whether a backslash escapes a quote depends on `standard_conforming_strings`, which is unknown here.
         Class::String => text.split('\'').any(ends_with_escape),
         // The start of a dollar quote that is cut off or invalid.
         _ => text == "$",

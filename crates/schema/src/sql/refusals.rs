@@ -1,7 +1,7 @@
 //! Recognises statements that a tenant's migration role may not run.
 //!
-//! A statement is refused only if it is certain to be forbidden. PostgreSQL's privileges stop the rest when the file
-//! runs.
+//! A statement is refused only if it is certain to be forbidden. Any other forbidden statement fails PostgreSQL's
+//! privilege checks when the file runs.
 
 use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
@@ -96,7 +96,7 @@ pub(super) fn check(path: &str, statement: &RawStatement<'_>, map: &RoleMap) -> 
     Ok(())
 }
 
-/// Whether the statement only gives privileges or ownership to a role of Supabase's platform, or takes them away.
+/// Whether the statement only changes the privileges of a Supabase platform role, or makes such a role an owner.
 pub(super) fn is_for_supabase_role(words: KeywordMatcher<'_>) -> bool {
     let is_privilege = words.after_any(&["grant", "revoke"]).is_some() && words.has(&["on"]);
     let is_default = words.starts(&["alter", "default", "privileges"]);
@@ -111,7 +111,7 @@ pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
     words.after(&["copy"]).and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"])).is_some()
 }
 
-/// Whether this is a `DROP ... IF EXISTS` of an object type that no migration can have created.
+/// Whether this is a `DROP ... IF EXISTS` for a type of object that migrations cannot create.
 fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])
@@ -119,7 +119,7 @@ fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     })
 }
 
-/// The clause that names a role other than the tenant's own, and that role.
+/// Finds a role in the statement that is not one of the tenant's own roles. Returns the clause and the role's name.
 fn foreign_role(words: KeywordMatcher<'_>, map: &RoleMap) -> Option<(&'static str, String)> {
     let own = |clause: &'static str, list: Option<KeywordMatcher<'_>>| {
         Some((

@@ -1,7 +1,7 @@
 //! Replaces the role names in a statement with the tenant's own roles, including inside a `DO` block.
 //!
-//! A function's body is not rewritten. The body is stored in the database, so a copy of the tenant would keep the role
-//! names of the original tenant.
+//! A function's body is not rewritten, because the body is stored in the database. If it were rewritten, a copy of the
+//! tenant would keep the role names of the original tenant.
 
 use std::ops::Range;
 
@@ -9,22 +9,22 @@ use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
 use crate::roles::{Role, RoleMap, TENANT};
 
-/// The maximum depth to which SQL nested in string literals is mapped.
+/// How many levels of nested string literals are searched for role names.
 const DEPTH_MAX: usize = 4;
 const VERBS: [&str; 7] = ["grant", "revoke", "create", "alter", "drop", "set", "comment"];
-/// The object types that the application can own. A restore preserves their ownership, and gives all other objects to
-/// the owner role.
+/// The object types that the application can own. A restore preserves ownership only for these types, and gives all
+/// other objects to the owner role.
 const OWNABLE: [&str; 6] = ["table", "sequence", "view", "function", "procedure", "aggregate"];
-/// A `DO` block with one of these may have role names in its strings.
+/// If a `DO` block contains one of these texts, its string literals may be role names.
 const LOOKS_UP_ROLES: [&str; 8] =
     ["pg_roles", "pg_user", "pg_authid", "regrole", "_privilege(", "'grant ", "'revoke ", "'create policy "];
 
 /// A statement after the mapping.
 #[derive(Debug, Default)]
 pub struct Mapped {
-    /// Empty if the statement is skipped. Lines keep their numbers.
+    /// The rewritten statement, with the same line numbers as the original. Empty if the statement is skipped.
     pub sql: String,
-    /// The names that the map lacks.
+    /// The role names in the statement that are missing from the map.
     pub unknown: Vec<String>,
     /// The roles that the statement grants privileges to.
     pub grantees: Vec<Role>,
@@ -36,18 +36,21 @@ pub struct Mapped {
 pub enum RoleNote {
     /// The statement is skipped, because it creates or changes a role, or grants membership or database privileges.
     Skipped,
-    /// It lets the application or the reader create objects.
+    /// The statement lets the application or the reader create objects.
     GrantsCreate,
-    /// It gives the application only some privileges on a table. Automatic grants add the others.
-    PartialGrant,
-    /// It revokes the application's default privileges in one schema. Automatic grants are for all schemas.
-    RevokesDefaultInSchema,
-    /// It revokes a column privilege from the application, whose automatic grant covers the entire table.
-    RevokesColumn,
-    /// It mentions this mapped role name in text that is not rewritten, such as a function's body.
-    NameInText(String),
-    /// A view or function is assigned to this role, but goes to the owner role instead, and so runs with more
+    /// The statement gives the application only some privileges on a table, but automatic grants add the remaining
     /// privileges.
+    PartialGrant,
+    /// The statement revokes the application's default privileges in one schema. This has no effect, because automatic
+    /// grants cover all schemas.
+    RevokesDefaultInSchema,
+    /// The statement revokes a column privilege from the application. This has no effect, because the automatic grant
+    /// covers the entire table.
+    RevokesColumn,
+    /// The statement mentions this mapped role name in text that is not rewritten, such as a function's body.
+    NameInText(String),
+    /// The statement makes this role the owner of a view or function. The object goes to the tenant's owner role
+    /// instead, so it runs with more privileges than intended.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),
@@ -93,7 +96,8 @@ struct Mapper<'a> {
 }
 
 impl Mapper<'_> {
-    /// At depth 0 the text is SQL, at 1 the body of a `DO` block, and at greater depths a string that it executes.
+    /// At depth 0, `text` is plain SQL. At depth 1, it is the body of a `DO` block. At greater depths, it is a string
+    /// that the block executes.
     fn text(&mut self, text: &str, depth: usize) -> String {
         let tokens: Vec<Token<'_>> = Lexer::new(text).filter(|token| token.class != Class::Comment).collect();
         let looks_up_roles = depth == 1 && {
@@ -131,7 +135,8 @@ impl Mapper<'_> {
         mapped + &text[from..]
     }
 
-    /// Maps the strings that are a block's body, SQL that it executes, or the name of a role.
+    /// Maps roles in three kinds of string literal: the body of a `DO` block, SQL that the block executes, and a
+    /// role's name.
     fn strings(&mut self, tokens: &[Token<'_>], depth: usize, looks_up_roles: bool, edits: &mut Edits) {
         let is_block = depth == 0 && tokens.first().is_some_and(|first| first.is("do"));
         let executes = depth > 0 && tokens.iter().any(|token| token.is("execute") || token.is(":"));

@@ -9,7 +9,8 @@ use crate::error::clip;
 use crate::file::newlines;
 use crate::sections::Piece;
 
-/// Bounds the memory for a giant INSERT. The checks need only the start of a statement.
+/// The maximum number of tokens kept per statement, so that a giant INSERT does not use much memory. The checks need
+/// only the start of a statement.
 const WORDS_MAX: usize = 2_000;
 
 pub(super) struct RawStatement<'a> {
@@ -43,7 +44,7 @@ impl<'a> Splitter<'a> {
     pub(super) fn next_statement(&mut self) -> Result<Option<RawStatement<'a>>, Error> {
         let mut outer: Vec<Token<'a>> = Vec::new();
         let mut previous: Option<Token<'a>> = None;
-        // `blocks` counts BEGIN ATOMIC, and each CASE inside it.
+        // `blocks` counts the constructs that still need an END: a BEGIN ATOMIC, and each CASE inside it.
         let (mut parentheses, mut brackets, mut blocks) = (0usize, 0usize, 0usize);
         while let Some(token) = self.lexer.next() {
             let is_outer = parentheses == 0 && blocks == 0;
@@ -110,7 +111,8 @@ impl<'a> Splitter<'a> {
         Ok(Some(RawStatement { line, sql: &self.text[first.start..last.end()], outer }))
     }
 
-    /// Takes the rows after a `COPY ... FROM stdin` on `line`, and returns them with their first line.
+    /// Consumes the rows that follow the `COPY ... FROM stdin` on `line`. Returns the rows and the line number of the
+    /// first row.
     pub(super) fn copy_rows(&mut self, line: u32) -> Result<(&'a str, u32), Error> {
         let start = self.next_line(self.lexer.position);
         if Lexer::new(&self.text[self.lexer.position..start]).any(|token| token.class != Class::Comment) {
@@ -138,13 +140,13 @@ impl<'a> Splitter<'a> {
         ))
     }
 
-    /// Skips the two commands that pg_dump writes into every dump, and refuses the others.
+    /// Skips `\restrict` and `\unrestrict`, which pg_dump writes into every dump. Refuses all other psql commands.
     fn psql_command(&mut self, backslash: Token<'a>, between_statements: bool) -> Result<(), Error> {
         let end = self.next_line(backslash.start);
         let mut words = self.text[backslash.start..end].split_whitespace();
         let command = words.next().unwrap_or_default();
         let advice = match command {
-            // A backslash after the key would start another command.
+            // These commands take a key as their argument. A backslash after the key would start another psql command.
             "\\restrict" | "\\unrestrict" if between_statements && !words.any(|word| word.contains('\\')) => {
                 self.lexer.position = end;
                 return Ok(());
@@ -160,14 +162,14 @@ impl<'a> Splitter<'a> {
         Err(Error::at(self.path, self.line_at(backslash.start), what, advice))
     }
 
-    /// Refuses `:name`, `:'name'` and `:"name"` where SQL has no use for a colon.
+    /// Refuses the psql variables `:name`, `:'name'` and `:"name"`, except where the colon could be valid SQL.
     fn refuse_variable(
         &mut self,
         colon: Token<'a>,
         previous: Option<Token<'a>>,
         is_outer: bool,
     ) -> Result<(), Error> {
-        // Inside parentheses, a colon after a value may be that of JSON_OBJECT('key':value).
+        // Inside parentheses, a colon after a value may be valid SQL, as in JSON_OBJECT('key':value).
         let follows_operator =
             previous.is_some_and(|token| token.class == Class::Symbol && !token.is(")") && !token.is("]"));
         if !is_outer && !follows_operator {

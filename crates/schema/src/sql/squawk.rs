@@ -9,11 +9,11 @@ use squawk_syntax::SourceFile;
 use super::Statement;
 use super::lexer::{Class, Lexer};
 
-/// The most tokens parsed at once. This bounds the parser's recursion depth, even if malformed statements merge into
-/// one.
+/// The maximum number of tokens in one batch of statements. This bounds the parser's recursion depth, even if the
+/// parser reads several malformed statements as a single statement.
 const TOKENS_MAX: usize = 8_000;
 const NESTING_MAX: usize = 100;
-/// 32 KiB for each token. Only the part that is used takes memory.
+/// The parser thread's stack size, which allows 32 KiB for each token. Only the used part of the stack takes memory.
 const STACK_BYTES: usize = TOKENS_MAX * (32 << 10);
 /// Squawk's rules apply only to DDL and transaction control.
 const VERBS: [&str; 9] =
@@ -60,8 +60,8 @@ pub(super) fn check(statements: &[&Statement], rules: &[Rule], in_transaction: b
     findings
 }
 
-/// The first syntax error of each statement, as `PATH:LINE: message`. The parser is not PostgreSQL's own, and it reads
-/// neither function bodies nor statements above the limits.
+/// The first syntax error of each statement, as `PATH:LINE: message`. This uses Squawk's parser, not PostgreSQL's.
+/// Function bodies are not checked, nor are statements that are too long or too deeply nested.
 pub fn syntax_errors(path: &str, statements: &[Statement]) -> Vec<String> {
     let first_error = |statement: &Statement| {
         size(&statement.sql)?;

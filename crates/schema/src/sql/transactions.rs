@@ -11,14 +11,15 @@ use crate::Error;
 /// Follows the transaction control of a script, statement by statement.
 #[derive(Default)]
 pub(super) struct Transactions {
-    /// The line of the BEGIN that is open.
+    /// The line on which the currently open transaction began.
     open: Option<u32>,
     /// How many statements begin or end a transaction.
     controls: usize,
-    /// The modes of a BEGIN that is the first statement; empty if it has none.
+    /// If the first statement is a BEGIN, this holds its transaction modes, which may be an empty string.
     leading_begin: Option<String>,
     ends_with_commit: bool,
-    /// The script ends a transaction that it did not begin: the one that its tool wraps it in.
+    /// The script has a COMMIT or ROLLBACK without a BEGIN, which ends the transaction that the migration tool opened
+    /// around the script.
     ends_outer: bool,
     needs_autocommit: bool,
     /// Enum values that the script adds. They cannot be used before they are committed.
@@ -101,7 +102,8 @@ impl Transactions {
                     "add COMMIT",
                 ));
             }
-            // `COMMIT; ...; BEGIN;` steps out of the tool's transaction, and leaves a new one for the tool to commit.
+            // A script of the form `COMMIT; ...; BEGIN;` ends the tool's transaction, and later opens a new
+            // transaction that it expects the tool to commit. So add that final COMMIT here.
             statements.push(Statement::execute(line, "COMMIT"));
         }
         let is_one_block = self.controls == 2 && self.ends_with_commit && !no_transaction;

@@ -12,24 +12,25 @@ const LEADING_WORDS: usize = 24;
 pub struct Unit<'a> {
     /// The script's own `BEGIN`, which may have modes.
     pub begin: Option<&'a str>,
-    /// Without the statements that begin and end the block.
+    /// The unit's statements, excluding the statements that begin and end the block.
     pub statements: &'a [Statement],
     /// The block ends in `ROLLBACK`.
     pub rolls_back: bool,
 }
 
-/// What a statement that cannot run in a transaction leaves behind when it is interrupted.
+/// The effect of interrupting a statement that cannot run in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// `CREATE INDEX CONCURRENTLY` may leave an invalid index on this table, named as in the statement.
+    /// `CREATE INDEX CONCURRENTLY` may leave an invalid index on `table`. The table's name is spelled as in the
+    /// statement.
     CreateIndex { table: String },
     /// `DROP INDEX CONCURRENTLY` can be repeated, unless the index is gone already.
     DropIndex,
-    /// `REINDEX CONCURRENTLY` may leave invalid copies, and can be repeated.
+    /// `REINDEX CONCURRENTLY` may leave invalid copies of indexes, and can be repeated.
     Reindex,
     /// `VACUUM` and similar statements can be repeated.
     Harmless,
-    /// It may have committed part of its work.
+    /// The statement may have committed part of its work.
     Unknown,
 }
 
@@ -67,7 +68,8 @@ impl Script {
 }
 
 impl Statement {
-    /// Whether it only changes a setting of the session, so that a resumed script has to repeat it.
+    /// Whether the statement only changes a session setting. When a script is resumed, such statements have to run
+    /// again.
     pub fn is_setting(&self) -> bool {
         let tokens = self.leading_words();
         let words = KeywordMatcher(&tokens);
@@ -89,12 +91,12 @@ impl Statement {
             .then_some(name)
     }
 
-    /// Whether its first word is one of these.
+    /// Whether the statement's first word is one of `verbs`.
     pub fn has_verb(&self, verbs: &[&str]) -> bool {
         KeywordMatcher(&self.leading_words()).after_any(verbs).is_some()
     }
 
-    /// Whether it is `CREATE TABLE ... AS`.
+    /// Whether the statement is `CREATE TABLE ... AS`.
     pub fn creates_table_from_query(&self) -> bool {
         let tokens = self.leading_words();
         let object = KeywordMatcher(&tokens).after(&["create"]);
@@ -104,21 +106,22 @@ impl Statement {
         rest.is_some_and(|query| query.skip(&["("]).after_any(&["select", "table", "with"]).is_some())
     }
 
-    /// Whether it defines a routine or fills a materialized view. Such a query also runs later, as the object's owner.
+    /// Whether the statement defines a routine or fills a materialized view. Such an object stores a query that also
+    /// runs later, as the object's owner.
     pub fn stores_query(&self) -> bool {
         let tokens = self.leading_words();
         let words = KeywordMatcher(&tokens);
         words.creates_routine() || words.starts(&["refresh"]) || words.starts(&["create", "materialized"])
     }
 
-    /// Whether it creates, alters or drops an object.
+    /// Whether the statement creates, alters or drops an object.
     pub fn is_definition(&self) -> bool {
         let tokens = self.leading_words();
         let verb = KeywordMatcher(&tokens).after_any(&["create", "alter", "drop"]);
         verb.is_some()
     }
 
-    /// What an interruption leaves behind, if the statement runs outside a transaction.
+    /// The effect of interrupting the statement while it runs outside a transaction.
     pub fn interruption(&self) -> Interruption {
         let tokens = self.leading_words();
         let words = KeywordMatcher(&tokens);
@@ -159,7 +162,7 @@ impl Statement {
     }
 }
 
-/// The name that the words start with, with its schema and quotes.
+/// The name at the start of `words`, including its schema and quotes.
 pub(super) fn qualified_name(words: KeywordMatcher<'_>) -> String {
     let mut name = String::new();
     for pair in words.0.chunks(2) {

@@ -1,4 +1,4 @@
-//! Which versions a tool's history table shows as applied, and which versions a baseline stands for.
+//! Tests which versions a tool's history table shows as applied, and which versions a baseline replaces.
 
 use reeve_schema::applied::{self, Mismatch, Row};
 use reeve_schema::squash::{self, Baseline, Stored};
@@ -35,7 +35,7 @@ fn check(found: Result<std::collections::BTreeSet<u32>, Mismatch>, expected: &st
 }
 
 #[test]
-fn a_history_is_read_by_its_tools_rules() {
+fn each_history_table_is_read_by_the_rules_of_its_tool() {
     use Layout::*;
     let (numbered, flyway, from_b2) = ("1_a 2_b 3_c", "V1__a V2__b V3__c", "B2__all V3__c");
     // The second field lists the channel's versions. A slash is followed by the name of the channel's baseline, and by
@@ -119,10 +119,11 @@ fn a_drizzle_row_is_matched_by_its_hash_or_its_time() {
         (format!("10 20:applied:{c}"), "[1, 3]"),
         (format!("10 20 20:applied:{c}"), "[1, 2, 3]"),
         (format!("10 99:applied:{c}"), "[1, 3]"),
-        // One row that was added by hand marks everything before it as applied, as it does for Drizzle.
+        // A single row that was added by hand also marks all earlier files as applied. Drizzle behaves the same way.
         (format!("20:applied:{c}"), "[1, 2, 3]"),
         ("10 99".to_owned(), "it has 99, which"),
-        // Two processes recorded the same file. The second row does not stand for b, which has the same time.
+        // Two processes recorded the same files. The duplicate row for c must not be matched to b, although b has the
+        // same time.
         (format!("10 10 20:applied:{c} 20:applied:{c}"), "[1, 3]"),
         // Drizzle ran c again after c was given a later time.
         (format!("10 15:applied:{c} 20:applied:{c}"), "[1, 3]"),
@@ -134,7 +135,7 @@ fn a_drizzle_row_is_matched_by_its_hash_or_its_time() {
 }
 
 #[test]
-fn a_repeatable_file_has_run_if_its_last_row_has_its_checksum() {
+fn a_repeatable_file_counts_as_run_if_its_last_row_has_the_current_checksum() {
     let view = migration(Layout::Flyway, Kind::Repeatable, "R__view");
     // The CRC-32 of "SELECT 1;".
     let same = "view:repeatable:78787420";
@@ -148,7 +149,8 @@ fn a_repeatable_file_has_run_if_its_last_row_has_its_checksum() {
     }
 }
 
-/// What a push of `now` sends to a channel that has `pushed`, formatted as `baseline = replaced versions + versions`.
+/// Plans a push of the folder `now` to a channel that already has the versions in `pushed`. Formats the plan as
+/// `baseline = replaced versions + versions`.
 fn squashed(pushed: &str, now: &Folder, is_asked: bool) -> Result<String, reeve_schema::Error> {
     let checksum = file("", "SELECT 1;").checksum();
     let stored = |name| Stored { name, checksum: &checksum };
@@ -161,7 +163,7 @@ fn squashed(pushed: &str, now: &Folder, is_asked: bool) -> Result<String, reeve_
 }
 
 #[test]
-fn a_flyway_baseline_stands_for_the_versions_up_to_its_own() {
+fn a_flyway_baseline_replaces_the_versions_up_to_its_version_number() {
     let paths = ["V1__a.sql", "V2__b.sql", "V3__c.sql", "B3__all.sql", "V4__d.sql"];
     let folder = read(&paths.map(|path| (path, "SELECT 1;"))).unwrap();
     for (pushed, expected) in [
@@ -178,7 +180,7 @@ fn a_flyway_baseline_stands_for_the_versions_up_to_its_own() {
 }
 
 #[test]
-fn a_squash_stands_for_the_oldest_versions_that_the_folder_lacks() {
+fn a_squash_replaces_the_oldest_versions_that_the_folder_lacks() {
     let files: Files<'_> = &[("0_all/migration.sql", "SELECT 0;"), ("3_c/migration.sql", "SELECT 1;")];
     let folder = read(files).unwrap();
     assert_eq!(squashed("1_a 3_c", &folder, false).unwrap(), "");

@@ -14,14 +14,14 @@ fn with_sql<'a>(paths: &[&'a str]) -> Vec<(&'a str, &'a str)> {
     paths.iter().map(|path| (*path, SQL)).collect()
 }
 
-/// The names of the versions. A star marks those with a down script.
+/// The names of the versions. A star marks each version that has a down script.
 fn versions(folder: &Folder) -> String {
     let names = folder.versions.iter().map(|m| format!("{}{}", m.name, if m.has_down { "*" } else { "" }));
     names.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn names_decide_the_layout_and_the_order() {
+fn file_names_determine_the_layout_and_the_order() {
     for (paths, layout, expected) in [
         (&["2_b/migration.sql", "10_a/migration.sql", "2_b/down.sql"][..], Layout::Prisma, "10_a 2_b*"),
         (
@@ -55,7 +55,7 @@ fn names_decide_the_layout_and_the_order() {
 }
 
 #[test]
-fn markers_decide_between_layouts_with_the_same_names() {
+fn marker_comments_distinguish_layouts_that_use_the_same_file_names() {
     for (text, layout, expected) in [
         ("-- migrate:up\n-- migrate:down\n", Layout::Dbmate, "10_b* 9_a*"),
         ("-- +goose Up\n", Layout::Goose, "9_a 10_b"),
@@ -68,8 +68,9 @@ fn markers_decide_between_layouts_with_the_same_names() {
     }
 }
 
+/// The guess takes project files such as Cargo.toml into account, and is reported in a warning.
 #[test]
-fn a_guessed_layout_uses_project_files_is_reported_and_can_be_overridden() {
+fn a_guessed_layout_can_be_overridden() {
     for (project, name, layout) in [
         ("README.md", "db/0001_a.sql", Layout::Numbered),
         ("Cargo.toml", "db/0001_a.sql", Layout::Sqlx),
@@ -157,7 +158,7 @@ fn flyway_settings_still_apply_when_the_stored_file_is_parsed_again() {
 }
 
 #[test]
-fn a_dump_is_read_from_its_own_path() {
+fn a_dump_can_be_given_as_a_file_instead_of_a_folder() {
     let root = folder_with(&with_sql(&["clinic.pgsql", "other.sql", "versions.toml"]));
     let read = |name| Folder::read(&root.path().join(name), &Options::default());
     assert_eq!(versions(&read("clinic.pgsql").unwrap()), "clinic.pgsql");
@@ -167,7 +168,7 @@ fn a_dump_is_read_from_its_own_path() {
 
 #[test]
 fn links_are_followed_once() {
-    // The way Kubernetes mounts a ConfigMap.
+    // Kubernetes creates such links when it mounts a ConfigMap.
     let root = folder_with(&with_sql(&["..2024/V1__a.sql", "..2024/sub/V2__b.sql"]));
     for (target, link) in
         [("..2024", "..data"), ("..data/V1__a.sql", "V1__a.sql"), ("..data/sub", "sub"), (".", "loop")]
@@ -204,7 +205,8 @@ fn seeds_are_in_natural_order_and_are_not_migrations() {
 
 #[test]
 fn limits_are_checked_before_files_are_read() {
-    // The files are sparse. If one were read, the error would be about its NUL bytes and not about a limit.
+    // The files are sparse, so they contain only NUL bytes. If a file were read, the error would be about those bytes
+    // and not about a limit.
     let refused = |sizes: &[u64], expected| {
         let root = folder_with(&[]);
         for (size, number) in sizes.iter().zip(1..) {

@@ -85,6 +85,8 @@ fn a_down_section_is_not_checked_with_the_up_script() {
     let shown: Vec<String> = warnings(sql).iter().map(ToString::to_string).collect();
     assert_eq!(
         shown,
-        ["a.sql:3: drops a table with its data; deploy code that no longer uses it first (ban-drop-table)"]
+        [
+            "a.sql:3: drops a table with its data; first deploy code that no longer uses the table (ban-drop-table)"
+        ]
     );
 }

@@ -32,7 +32,8 @@ fn parse(layout: Layout, bytes: impl AsRef<[u8]>) -> Result<Migration, Error> {
 
 fn folder_with(files: Files<'_>) -> TempDir {
     let folder = TempDir::new().expect("a temporary folder");
-    // Keeps project files above the temporary folder out of the detection.
+    // Layout detection searches parent folders for project files, but stops at a `.git`. This keeps the search inside
+    // the temporary folder.
     write(&folder.path().join(".git"), "");
     for (path, text) in files {
         write(&folder.path().join(path), text);

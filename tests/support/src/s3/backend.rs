@@ -1,4 +1,5 @@
-//! The S3 operations: delegates to s3s-fs, and also lists multipart uploads, which s3s-fs cannot do.
+//! Implements the S3 operations by delegating to s3s-fs. This module lists multipart uploads itself, because s3s-fs
+//! cannot.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ struct Inner {
     uploads: Mutex<BTreeMap<String, String>>,
     /// The number of successful `PutObject` requests, by object key.
     written: Mutex<BTreeMap<String, usize>>,
-    /// Serializes conditional writes. s3s-fs checks and then writes, so two concurrent creates could both succeed.
+    /// Serializes conditional writes. s3s-fs checks the condition and writes in two separate steps, so without this
+    /// lock two concurrent requests could both create the same object.
     one_by_one: tokio::sync::Mutex<()>,
 }
 
@@ -79,7 +81,8 @@ impl S3 for Backend {
     }
 
     async fn head_object(&self, req: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
-        // Report a prefix as missing, as S3 does. s3s-fs stores it as a directory, and would fail on it.
+        // If the key is only a prefix of other keys, report it as missing, as S3 does. s3s-fs stores a prefix as a
+        // directory, and would fail on that directory.
         if self.0.root.join(&req.input.bucket).join(&req.input.key).is_dir() {
             return Err(s3s::s3_error!(NoSuchKey));
         }

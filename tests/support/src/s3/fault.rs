@@ -1,4 +1,4 @@
-//! Faults to inject, and rules that select the requests they apply to.
+//! The faults that the server can inject, and the rules that select which requests get a fault.
 
 use parking_lot::Mutex;
 
@@ -25,7 +25,7 @@ pub struct Rule {
     pub method: &'static str,
     /// A text that the request's path or query must contain.
     pub holds: &'static str,
-    /// The number of matching requests that pass before the first fault.
+    /// How many matching requests are served normally before the first fault is injected.
     pub skip: usize,
     pub times: usize,
     pub fault: Fault,

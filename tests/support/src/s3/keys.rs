@@ -19,7 +19,8 @@ pub(crate) fn write(dir: &Path) -> Result<()> {
     let ca_key = KeyPair::generate()?;
     let mut ca = CertificateParams::new(Vec::<String>::new())?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // Give the CA its own name, because OpenSSL treats a certificate with the same name as its issuer as self-signed.
+    // Give the CA a different name from the server. If a certificate and its issuer have the same name, OpenSSL
+    // treats the certificate as self-signed.
     ca.distinguished_name.push(DnType::CommonName, "test CA");
     let ca_cert = ca.self_signed(&ca_key)?;
     let key = KeyPair::generate()?;

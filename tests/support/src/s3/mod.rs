@@ -1,4 +1,4 @@
-//! An in-process S3 server over TLS for backup tests: checks signatures, stores files and injects faults.
+//! An in-process S3 server over TLS for backup tests. It checks signatures, stores files and injects faults.
 //!
 //! ```text
 //! TLS ─► HTTP ─► faults ─► signatures (s3s) ─► uploads in progress ─► files (s3s-fs)
@@ -40,7 +40,7 @@ pub struct Options {
     pub clock_skew_s: u32,
     /// Refuses uploads without a checksum, as Amazon does in a bucket with Object Lock.
     pub object_lock: bool,
-    /// Replaces an object in spite of `If-None-Match`, as some servers do.
+    /// Ignores `If-None-Match` and overwrites the existing object, as some servers do.
     pub ignores_conditions: bool,
 }
 
@@ -111,7 +111,7 @@ impl Server {
         self.dir.path().join("store").join(BUCKET)
     }
 
-    /// The objects below a prefix, in order.
+    /// The sorted names of the objects directly below a prefix.
     pub fn objects(&self, prefix: &str) -> Result<Vec<String>> {
         let folder = self.folder().join(prefix);
         let mut names = Vec::new();

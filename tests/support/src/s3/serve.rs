@@ -25,7 +25,7 @@ const BUSY: &str = "<?xml version=\"1.0\"?><Error><Code>SlowDown</Code><Message>
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Error>;
 
-/// Accepts connections. Dropping this future also closes the open ones.
+/// Accepts connections. Dropping this future also closes the open connections.
 pub(crate) async fn run(listener: TcpListener, tls: Option<TlsAcceptor>, s3: S3Service, faults: Arc<Faults>) {
     let mut open = JoinSet::new();
     loop {
@@ -123,7 +123,7 @@ fn flip(body: Body, byte: usize) -> Body {
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// Reads at least `bytes` bytes of a request's body, or all of a shorter one. Returns the rest.
+/// Reads at least `bytes` bytes of a request's body, or the entire body if it is shorter. Returns the unread part.
 async fn take(request: Request<Incoming>, bytes: usize) -> Incoming {
     let mut body = request.into_body();
     let mut taken = 0;
@@ -141,7 +141,7 @@ fn cut_after(body: Body, bytes: usize) -> Body {
     let frames = futures::stream::unfold((body, bytes), |(mut body, left)| async move {
         if left == 0 {
             let cut: Result<Frame<Bytes>, Error> = Err("cut".into());
-            // Let hyper flush the bytes so far before the error closes the connection.
+            // Let hyper flush its buffered bytes before the error closes the connection.
             tokio::task::yield_now().await;
             return Some((cut, (body, 0)));
         }

@@ -9,7 +9,7 @@ use reeve_domain::TenantId;
 pub struct RoundRobin(Option<TenantId>);
 
 impl RoundRobin {
-    /// Picks up to `many` tenants: those after the last one, and then from the beginning.
+    /// Picks up to `many` tenants. Starts after the tenant that was picked last, and wraps around at the end.
     pub fn next(&mut self, all: &BTreeSet<TenantId>, many: usize) -> Vec<TenantId> {
         if many == 0 {
             return Vec::new();

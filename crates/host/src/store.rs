@@ -9,7 +9,7 @@ pub fn store(access: &v1::StoreAccess) -> Result<Store, Error> {
     Ok(open(access)?)
 }
 
-/// Like [`store`], but keeps the store's own error.
+/// Like [`store`], but returns the `StoreError` without converting it.
 pub fn open(access: &v1::StoreAccess) -> Result<Store, StoreError> {
     let location = Location::parse(&access.url).map_err(|why| StoreError::new(Reason::Settings, why))?;
     if let Location::Folder(path) = &location

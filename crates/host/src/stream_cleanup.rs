@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::handle::Host;
 
 /// Builds a query over the stream slots of the database `$2`, or of all databases if `$2` is NULL. It skips a
-/// standby's synced copies, which the slot sync worker manages. `to_jsonb` is needed because PostgreSQL 17 added the
-/// column `synced`.
+/// standby's synced copies, which the slot sync worker manages. The column `synced` is read through `to_jsonb`,
+/// because it does not exist before PostgreSQL 17.
 macro_rules! of_slots {
     ($select:literal, $condition:literal) => {
         concat!(
@@ -30,7 +30,8 @@ const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)",
 /// `replication/standby/slot_sync.rs`.
 const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
 
-/// Drops the stream slots of one database, or of all. Their streams continue with a gap event and a new snapshot.
+/// Drops the stream slots of one database, or of all databases. Each affected stream then sends a gap event and takes
+/// a new snapshot.
 pub async fn drop_slots(host: &Host, database: Option<&str>) -> Result<(), Error> {
     if host.tuning().logical_slots_on_disk().is_empty() {
         return Ok(());

@@ -7,18 +7,18 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What replication, the isolation check and the streams of one instance share.
+/// The state that one instance's change streams share with replication and the isolation check.
 #[derive(Default)]
 pub struct StreamState {
     /// The WAL up to here survives any failover that is not forced. The value can decrease, so do not cache it.
     pub safe_lsn: watch::Sender<u64>,
-    /// Tenants are rejected for a switchover, and the streams send what is left.
+    /// Set during a switchover, while tenants are rejected and the streams send their remaining changes.
     pub is_draining: AtomicBool,
-    /// The registry has a stream whose tables are not checked yet, and for which `wal_level` is not raised.
+    /// The registry has a new stream whose tables are not checked yet. `wal_level` is not raised for such a stream.
     pub has_new_streams: AtomicBool,
     /// Set before a restart that hands the group to another member, and cleared once the streams are drained.
     pub drain_request: watch::Sender<bool>,
-    /// The database of each stream, by the name of its slot. `None` until the registry has listed them.
+    /// The database of each stream, by the name of its slot. `None` until the registry has listed the streams.
     pub registered: Mutex<Option<BTreeMap<String, String>>>,
     /// When this agent last dropped a stream's slot.
     pub slot_dropped_at: Mutex<Option<Instant>>,

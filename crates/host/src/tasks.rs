@@ -1,4 +1,4 @@
-//! Owns the agent's background tasks, reports one that dies, and cancels them all at the end.
+//! Owns the agent's background tasks. Reports the first task that dies, and cancels all tasks at shutdown.
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
@@ -47,7 +47,8 @@ impl Tasks {
         self.add(watched, runtime);
     }
 
-    /// Starts work that may end, and that must outlive its caller. For any other work, keep a `JoinSet` in the caller.
+    /// Starts a job. Unlike a task, a job is allowed to end. Use this only for work that must outlive its caller.
+    /// Otherwise, keep a `JoinSet` in the caller.
     pub fn spawn_job(&self, job: impl Future<Output = ()> + Send + 'static) {
         self.add(job, &Handle::current());
     }
@@ -62,7 +63,7 @@ impl Tasks {
         }
     }
 
-    /// Cancels all tasks and jobs, and waits until they are dropped. Later ones are not started.
+    /// Cancels all tasks and jobs, and waits until they are dropped. Anything that is spawned afterwards is ignored.
     pub async fn shut_down(&self) {
         let running = self.running.lock().take();
         if let Some(mut running) = running {
@@ -72,7 +73,7 @@ impl Tasks {
 
     fn add(&self, task: impl Future<Output = ()> + Send + 'static, runtime: &Handle) {
         if let Some(running) = self.running.lock().as_mut() {
-            // A set keeps each finished job until it is joined.
+            // Remove finished jobs. A `JoinSet` keeps them until they are joined.
             while running.try_join_next().is_some() {}
             running.spawn_on(task, runtime);
         }

@@ -34,7 +34,7 @@ pub enum NodeRole {
 /// A registry without agents.
 pub fn registry() -> Builder {
     let no_regions: [&str; 0] = [];
-    // The nodes compare their states continuously. If one is stopped for diverging, the run fails.
+    // The nodes compare their states continuously. If a node stops because its state differs, the run fails.
     let settings = toml::toml! {
         [raft]
         compare_ms = 200
@@ -86,10 +86,10 @@ impl ChaosFleet {
         }
         let others = self.others(leader);
         let drawn = others.choose(&mut self.chance).copied();
-        drawn.context("a fleet of one has no follower")
+        drawn.context("a fleet with one node has no follower")
     }
 
-    /// All nodes but this one.
+    /// The ids of all nodes except `than`.
     pub fn others(&self, than: u64) -> Vec<u64> {
         let ids = self.fleet.nodes().iter().map(|node| node.id());
         ids.filter(|id| *id != than).collect()

@@ -9,12 +9,12 @@ use reeve_local::{Builder, Fleet, RestartPolicy};
 pub const CHANNEL: &str = "notes";
 pub const REGIONS: [&str; 2] = ["vn", "eu"];
 
-/// The folder of that channel.
+/// The folder with the migrations of `CHANNEL`.
 pub fn schema() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("schema")
 }
 
-/// Three nodes and two regions. Agents are restarted when they die.
+/// Describes a fleet with three nodes and two regions. Agents are restarted when they die.
 pub fn builder() -> Builder {
     // Sets up logging. Only the first call in a process has an effect.
     let filter = std::env::var("REEVE_LOG").unwrap_or_else(|_| "warn".to_owned());

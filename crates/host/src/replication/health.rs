@@ -1,6 +1,6 @@
 //! Checks a member's PostgreSQL continuously, and reports a fault that lasts.
 //!
-//! The registry decides what becomes of an unhealthy primary, because only it knows whether a standby can take over.
+//! The registry decides whether to replace an unhealthy primary. The agent does not know if a standby can take over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,15 @@ use super::member::Member;
 use crate::postmaster::health::Fault;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// How often a check includes a login. Logins are kept rare because PostgreSQL logs each one. After a failure, every
-/// check includes one.
+/// How often a check includes a login. Logins are kept rare, because PostgreSQL logs them. After a failure, every
+/// check includes a login.
 const LOGIN_PERIOD: Duration = Duration::from_secs(5);
-/// How long PostgreSQL may be unresponsive. It covers two login timeouts; a merely slow server answers one of the two.
+/// How long PostgreSQL may be unresponsive. This is long enough for two logins to time out. A server that is merely
+/// slow should answer at least one of them.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 const PRIMARY_FAULT_MAX: Duration = Duration::from_secs(5);
-/// Shorter than the primary's limit, so that standbys report a shared fault first and no failover follows.
+/// Shorter than the primary's limit. If all members have the same fault, the standbys report it first, so the registry
+/// does not fail over to one of them.
 const STANDBY_FAULT_MAX: Duration = Duration::from_secs(2);
 
 const CHECK: &str = "health";
@@ -31,7 +33,7 @@ struct Failures {
 
 impl Failures {
     /// Records a failed check that ran from `began` to `now`, and returns whether the fault has lasted long enough to
-    /// report. One failure is never enough, because this process may have been suspended.
+    /// report. One failure is never enough: the check may have taken long only because the agent was suspended.
     fn is_lasting(&mut self, fault: &Fault, is_primary: bool, began: Instant, now: Instant) -> bool {
         let limit = match fault {
             Fault::Silent => SILENT_MAX,
@@ -83,7 +85,7 @@ impl Member {
         }
     }
 
-    /// Sets or clears what one check has found. A standby with a fault serves no reads.
+    /// Sets or clears the fault that `check` has found. A standby with a fault serves no reads.
     pub(super) fn set_fault(&self, check: &'static str, fault: Option<String>) {
         let before = match fault.clone() {
             Some(fault) => self.memory.lock().faults.insert(check, fault),

@@ -1,4 +1,4 @@
-//! The primary's lease, which the registry and the standbys renew and the guard process enforces.
+//! The primary's lease. The registry and the standbys renew the lease, and the guard process enforces it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const DEFAULT: Duration = Duration::from_millis(LEASE_MS);
 const RENEWALS: u32 = 5;
 
 pub(super) struct Lease {
-    /// The agent's data directory and PostgreSQL's.
+    /// The data directories of the agent and of PostgreSQL.
     folders: (PathBuf, PathBuf),
     guard: OnceCell<Guard>,
     state: Mutex<State>,
@@ -27,7 +27,7 @@ pub(super) struct Lease {
 }
 
 struct State {
-    /// On the clock of `guard::now`.
+    /// When the lease expires, measured on the clock of `guard::now`.
     deadline: Duration,
     /// The lease length for the next renewal. `last_length` is the length that set the current deadline.
     length: Duration,
@@ -68,7 +68,7 @@ impl Lease {
         (state.length.min(state.last_length) - guard::QUIT_BEFORE) / RENEWALS
     }
 
-    /// Starts the guard process, or finds the one that an earlier agent started.
+    /// Starts the guard process, or finds the guard that an earlier agent process started.
     pub(super) async fn guard(&self) -> Result<&Guard, Error> {
         let start = async || Guard::start(&self.folders.0, &self.folders.1);
         let guard = self.guard.get_or_try_init(start).await;
@@ -76,7 +76,7 @@ impl Lease {
     }
 
     /// Takes over the lease of a primary that was running before this agent process started. If the previous process
-    /// left no deadline, the primary gets one lease length in which to renew.
+    /// left no deadline, the lease starts now and has its full length.
     pub(super) async fn inherit(&self) -> Result<(), Error> {
         let inherited = self.guard().await?.deadline();
         let mut state = self.state.lock();
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_lease_is_reported_only_once_the_longer_one_is_over() {
+    fn a_shortened_lease_is_reported_only_once_a_renewal_extends_the_old_deadline() {
         let lease = Lease::new(Default::default(), watch::Sender::default());
         let seen = || (lease.longest_ms(), lease.period().as_millis() as u64);
         let renew = |ms| lease.renew(Duration::from_millis(ms));

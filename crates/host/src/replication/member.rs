@@ -32,7 +32,8 @@ use crate::mode::Mode;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A standby's `synchronous_standby_names`, with a name that no member can have. Commits wait for standbys only once
-/// the checkpointer has seen a non-empty value. Setting one in advance makes them wait from the moment of a promotion.
+/// the checkpointer has seen a non-empty value. Because this value is set in advance, commits wait as soon as the
+/// standby is promoted.
 const NO_STANDBY: &str = "ANY 1 (\"no standby\")";
 
 pub(super) struct Member {
@@ -64,17 +65,17 @@ pub(super) struct Memory {
     pub has_overrides: bool,
     /// A standby's last received LSN and PostgreSQL's start count, and when this agent first saw that pair.
     pub received: Option<((Option<u64>, u32), Instant)>,
-    /// The member's last clone failed on a damaged page of the primary.
+    /// The member's last clone failed because the primary has a damaged page.
     pub is_source_damaged: bool,
     /// When the member last stopped being the primary.
     pub demoted_at: Option<Instant>,
-    /// The WAL senders that a shutdown waits for. Empty: all of them.
+    /// The WAL senders that a shutdown waits for. If the list is empty, the shutdown waits for all WAL senders.
     pub awaited_senders: Vec<i32>,
-    /// A standby runs with too low a `wal_level`, or an operator has turned `hot_standby_feedback` off.
+    /// Set if this standby's `wal_level` is too low, or if an operator has turned `hot_standby_feedback` off.
     pub cannot_sync_slots: bool,
 }
 
-/// What a member works towards. Its work is cancelled when the goal changes, and only then.
+/// The state that a member is trying to reach. The member's work is cancelled only when the goal changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Goal {
     RunAlone,
@@ -170,7 +171,7 @@ impl Member {
             }
             let epoch = answer.topology.epoch;
             if answer.topology != self.topology() && self.save_topology(answer.topology).await {
-                // The epoch changes without a new goal only for a group's only member.
+                // A new epoch normally starts a new goal. The exception is a member that runs alone.
                 self.edit_report(|report| report.epoch = epoch);
             }
         }
@@ -246,7 +247,7 @@ impl Member {
         .await;
     }
 
-    /// Repeats an activity until it succeeds, and reports its error meanwhile.
+    /// Repeats an activity until it succeeds. Until then, the member's report includes the latest error.
     pub(super) async fn persist<T, F>(&self, activity: &'static str, attempt: impl Fn() -> F) -> T
     where
         F: Future<Output = Result<T, Error>>,
@@ -259,7 +260,8 @@ impl Member {
         }
     }
 
-    /// Reports an activity's error until its next success or the next goal, and logs it once.
+    /// Records an activity's result. An error is logged once, and stays in the member's report until the activity
+    /// succeeds or the goal changes.
     pub(super) fn note<T>(&self, activity: &'static str, result: Result<T, Error>) -> Option<T> {
         let mut memory = self.memory.lock();
         match &result {
@@ -328,8 +330,8 @@ impl Member {
         });
     }
 
-    /// Sets the role, and clears what was reported for the previous one. A primary lists every other member from its
-    /// first report on, because the registry treats a missing standby as stalled.
+    /// Sets the role, and clears the report fields that belong to the previous role. Even a primary's first report
+    /// lists every other member, because the registry treats an unlisted standby as stalled.
     pub(super) fn set_role(&self, role: MemberRole) {
         let peers = self.topology().peer_names();
         self.edit_report(|report| {

@@ -50,15 +50,16 @@ use crate::members::MemberSettings;
 use crate::mode::Mode;
 use crate::tasks::Tasks;
 
-/// The timeout for cleaning up an adopted PostgreSQL. A frozen server must not block the agent that would replace it.
+/// The timeout for ending the sessions that an earlier agent process left in PostgreSQL. If the server is frozen, the
+/// agent must still start, so that it can replace the server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the agent of a stopping primary waits for the registry to receive the report that it is fenced.
+/// After it has stopped a primary, the agent waits this long for the registry to receive the report of the stop.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Replaces `HANDOVER_TIMEOUT` with asynchronous replication. It is longer, because only that report keeps the registry
-/// from electing a standby that lacks the last commits.
+/// Used instead of `HANDOVER_TIMEOUT` when replication is asynchronous. It is longer, because without the report the
+/// registry could elect a standby that lacks the last commits.
 const ASYNC_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What the agent announces to the registry, in addition to its steps.
+/// The capabilities that the agent announces to the registry, in addition to the steps that it can run.
 pub fn capabilities() -> Vec<String> {
     let lease = reeve_domain::group::replication::lease::CAPABILITY;
     vec![
@@ -77,7 +78,7 @@ pub struct Status {
     pub has_standbys: bool,
     /// A standby is connected to its primary.
     pub streaming: bool,
-    /// WAL that a standby knows of and has not replayed.
+    /// How many bytes of WAL a standby still has to replay, as far as the standby knows.
     pub lag_bytes: u64,
     /// A standby has received no WAL for at least this long.
     pub quiet_ms: u64,
@@ -101,13 +102,13 @@ impl Status {
         self.lease_remaining().is_none_or(|left| left > guard::QUIT_BEFORE)
     }
 
-    /// The time left on the lease. `None` if none is needed.
+    /// The time left on the lease, or `None` if this member needs no lease.
     pub fn lease_remaining(&self) -> Option<Duration> {
         self.lease_deadline.map(|deadline| deadline.saturating_sub(guard::now()))
     }
 }
 
-/// What replication needs from the agent's configuration.
+/// The parts of the agent's configuration that replication needs.
 pub struct MemberConfig {
     pub name: String,
     /// The agent's own folder, which holds the saved topology and the guard's files.
@@ -122,8 +123,8 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// Starts replication. For a group's only member, PostgreSQL is running on return;
-    /// otherwise it starts in the background.
+    /// Starts replication. If this is the group's only member, PostgreSQL is running when this function returns.
+    /// Otherwise PostgreSQL starts in the background.
     pub async fn start(
         config: &MemberConfig,
         settings: HostSettings,
@@ -223,7 +224,7 @@ impl Replicator {
                         && !answer.topology.is_led_here()
                 })
             });
-            // Without the registry, the others wait for the lease to expire.
+            // If the registry does not get the report in time, the failover waits for the lease to expire.
             let _ = timeout(limit, is_known).await;
         }
         Ok(())
@@ -231,17 +232,17 @@ impl Replicator {
 }
 
 impl Member {
-    /// Continues from whatever an earlier agent left running, and starts nothing.
+    /// Adopts PostgreSQL in the state in which an earlier agent process left it. Does not start PostgreSQL.
     async fn take_over(&self) -> anyhow::Result<()> {
         let host = &self.host;
         let is_running = host.postmaster().exists();
-        // State that was rebuilt after a loss has no record of an interrupted clone or rewind, so check the files.
+        // If the saved state was lost and rebuilt, it does not show an interrupted clone or rewind. Check the files.
         if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
             self.store.update(|saved| saved.data = Data::Incomplete).await?;
         }
         let saved = self.store.get();
         let topology = &saved.topology;
-        // An operator may have promoted it by hand.
+        // An operator may have promoted this standby by hand.
         if is_running && !host.installation().has_standby_signal() && saved.stage == Stage::Passive {
             host.postmaster().kill().await?;
         }
@@ -290,8 +291,8 @@ fn start_lease_thread() -> std::io::Result<Handle> {
     let thread = std::thread::Builder::new().name("lease".to_owned());
     thread.spawn(move || {
         // Use the guard's priority. Otherwise a busy host could starve the renewals, while the guard still
-        // runs and stops PostgreSQL. On Linux this affects only the calling thread. It needs a privilege
-        // that the agent may not have.
+        // runs and stops PostgreSQL. On Linux the call affects only this thread. The call may fail, because it
+        // needs a privilege that the agent may not have.
         let _ = rustix::process::setpriority_process(None, -20);
         runtime.block_on(std::future::pending::<()>())
     })?;

@@ -1,7 +1,7 @@
 //! Undoes `ALTER SYSTEM` for the settings that durability depends on.
 //!
-//! An override does not make the member unhealthy. That would cause a failover, which could lose the commits that
-//! were acknowledged under the override.
+//! An override does not make the member unhealthy. An unhealthy primary would cause a failover, which could lose the
+//! commits that were acknowledged while the override was in force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Member {
     }
 
     /// The settings to reset, among those in `postgresql.auto.conf` and `in_force`. In a group without standbys,
-    /// `synchronous_standby_names` is left alone, since any value only adds durability.
+    /// `synchronous_standby_names` is left alone, since no value can make commits less durable there.
     fn overrides(&self, in_force: &[String]) -> Vec<(&'static str, &'static str)> {
         let altered = self.host.installation().altered_settings();
         let mut found = RESETS.to_vec();
@@ -84,13 +84,13 @@ impl Member {
         if !self.has_overrides() {
             return Ok(());
         }
-        // The postmaster reloads before it accepts a later connection.
+        // Check again in a new session. The postmaster handles the reload before it accepts another connection.
         let (mut session, left) = self.find_overrides().await?;
         if !left.is_empty() {
             return Err(overridden(&left));
         }
         if self.may_be_primary() {
-            // Commits wait for standbys, and full pages are written, only once the checkpointer has reloaded.
+            // `synchronous_standby_names` and `full_page_writes` take effect only once the checkpointer has reloaded.
             checkpoint(&mut session).await?;
         }
         self.memory.lock().has_overrides = false;

@@ -1,4 +1,5 @@
-//! The replication state that survives the agent: `replication.json` in its data directory.
+//! The replication state that survives a restart of the agent. It is kept in `replication.json`, in the agent's data
+//! directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,8 @@ use crate::disk;
 const FILE: &str = "replication.json";
 const FORMAT: u32 = 1;
 
-/// The saved state. The default describes a group's only member, which needs no file. `startup` decides whether a
-/// missing file was lost.
+/// The saved state. The default describes a group's only member, which needs no file. If the file is missing, the
+/// `startup` module decides whether it was lost or never needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     format: u32,
@@ -27,17 +28,17 @@ pub(super) struct Saved {
     pub wal_epoch: u64,
     pub stage: Stage,
     pub data: Data,
-    /// The revision of the last request for a new clone that this member has carried out.
+    /// The revision of the last `reinit` request (a request for a new clone) that this member has carried out.
     pub reinit_done: u64,
     pub diverged: Option<DivergedWal>,
 }
 
-/// How far PostgreSQL has come towards being the primary.
+/// PostgreSQL's progress from standby to a primary that admits tenants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// It is stopped, or a standby.
+    /// PostgreSQL is stopped, or runs as a standby.
     Passive,
-    /// Its promotion may have begun. Tenants are rejected.
+    /// The promotion may have begun. Tenants are rejected.
     Promoted,
     #[default]
     Open,
@@ -50,9 +51,9 @@ pub(super) enum Data {
     Intact,
     /// A clone or rewind has begun. PostgreSQL must not be started on this directory.
     Incomplete,
-    /// It was rewound, and has not replayed enough WAL yet to be consistent.
+    /// The directory was rewound. PostgreSQL has not yet replayed enough WAL to make it consistent.
     Rewound,
-    /// It has left its primary's history, and acknowledged no WAL after this position. It must be cloned again.
+    /// The member has left its primary's history, and must be cloned again. It acknowledged no WAL after this position.
     Diverged(u64),
 }
 
@@ -95,7 +96,7 @@ impl Store {
         tokio::task::spawn_blocking(move || store.write(change)).await?
     }
 
-    /// Waits for any update that is still being written after its caller was cancelled.
+    /// Waits for any unfinished write. An update continues to write even after its caller is cancelled.
     pub(super) async fn settle(&self) {
         // Nothing changes, so nothing can fail.
         let _ = self.update(|_| {}).await;

@@ -10,11 +10,11 @@ use crate::members::SLOT_PREFIX;
 const LIST: &str = "SELECT slot_name::text, coalesce(wal_status = 'lost', false), active_pid \
     FROM pg_replication_slots WHERE slot_type = 'physical' AND starts_with(slot_name, $1)";
 
-/// What one pass found.
+/// The result of one call to `maintain`.
 pub(super) struct Outcome {
-    /// The members whose slot had lost WAL, and was replaced.
+    /// The members whose slots were replaced because the slots had lost WAL.
     pub lost: Vec<String>,
-    /// False while a slot that is to be dropped is still in use.
+    /// False if a slot could not be dropped yet because it is still in use.
     pub is_settled: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Finds out the role of an agent that is new or has lost its state. Until then, PostgreSQL accepts no write.
+//! Finds out the role of an agent that is new or has lost its state. PostgreSQL accepts no write until the role is
+//! known.
 
 use std::io;
 use std::path::Path;
@@ -41,7 +42,7 @@ pub async fn learn_group(agent_dir: &Path, name: &str, api: &Api) -> anyhow::Res
     Ok(())
 }
 
-/// Returns once the saved topology can be acted on.
+/// Asks the registry for this member's role if necessary, and returns once the saved topology can be trusted.
 pub(super) async fn decide(
     store: &Store,
     config: &MemberConfig,
@@ -59,8 +60,8 @@ pub(super) async fn decide(
         store.update(forget).await?;
     }
     let saved = store.get();
-    // An earlier release may have done the join, and saved no role. If the registry is unreachable, run alone, as that
-    // release did.
+    // An agent of an earlier release may have joined without saving a role, so ask the registry once. If the registry
+    // is unreachable, run as the group's only member, as that release did.
     if !saved.is_undecided && saved.topology.is_single_member() && !data_dir.join("PG_VERSION").exists() {
         let _ = ask(store, name, api).await;
     }
@@ -78,14 +79,15 @@ pub(super) async fn decide(
     Ok(())
 }
 
-/// Whether the state was lost: it describes a group's only member, but other files show that there were standbys.
+/// Whether the saved state was lost. It counts as lost if it describes a group's only member, although other files
+/// show that the group had standbys.
 fn is_lost(saved: &Saved, agent_dir: &Path, data_dir: &Path) -> bool {
     saved.topology.is_single_member()
         && (is_configured_for_standbys(data_dir) || (!saved.has_had_standbys && guard::has_run(agent_dir)))
 }
 
 async fn ask(store: &Store, name: &str, api: &Api) -> anyhow::Result<()> {
-    // No group is at epoch 0, so the registry decides nothing from this report.
+    // This report has epoch 0. No group is at that epoch, so the registry bases no decision on the report.
     let report = ReplicationReport {
         role: MemberRole::Stopped as i32,
         peers: store.get().topology.peer_names(),

@@ -4,9 +4,9 @@
 //! old primary   catch up ─► reject tenants ─► drain ─► write the record ─► shut down
 //! new primary   read the record ─► create its slots ─► delete the record ─► admit tenants
 //! ```
-//! The record lists the drained slots. It is stored in a catalog, so it reaches the standbys through the WAL, and it is
-//! deleted before any tenant can write again. So if a member finds the record, no tenant has committed since it was
-//! written, and a slot created at that point misses no change.
+//! The record lists the drained slots. It is stored in a catalog, so it reaches the standbys through the WAL. It is
+//! deleted before any tenant can write again. So if a member finds the record, no tenant has committed since the
+//! drain, and a newly created slot misses no change.
 //!
 //! On PostgreSQL 17 and later the new primary usually has copies of the slots already; see `slot_sync`.
 
@@ -32,13 +32,15 @@ use crate::mode::Mode;
 use crate::stream_cleanup;
 
 const POLL: Duration = Duration::from_millis(10);
-/// While the primary serves, streams get this long to catch up, unless none of them advances for `STALL_MAX`.
+/// How long streams get to catch up while the primary still serves tenants. The wait ends early if no stream advances
+/// for `STALL_MAX`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// The timeout for each phase while tenants are rejected: ending their sessions, the drain, and recreating the slots.
 const CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Returns an LSN after all commits so far, including unflushed ones. It commits, so that this LSN gets flushed.
+/// Returns an LSN after all commits so far, including unflushed commits. The statement itself commits, so that this
+/// LSN gets flushed.
 const NOW: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
 const SLOTS: &str = "SELECT slot_name::text, datoid::int8, (confirmed_flush_lsn - '0/0')::int8 \
     FROM pg_replication_slots \
@@ -58,7 +60,7 @@ const END_CREATIONS: &str = "SELECT count(pg_terminate_backend(active_pid)) FROM
 /// The OID of each slot's database, by the slot's name.
 pub(super) type Slots = BTreeMap<String, i64>;
 
-/// The slots whose sinks have every change. Stored as the comment on the role that members replicate as.
+/// Lists the slots whose sinks have received every change. It is stored as the comment on the replication role.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     epoch: u64,
@@ -69,15 +71,15 @@ struct Record {
 impl Record {
     /// Whether the record is still valid.
     ///
-    /// A forced failover invalidates it, since sinks may have changes that this member lacks. It is also invalid if
-    /// more than one timeline has begun since it was written: the extra timeline comes from a recovery, or from a
-    /// promotion by an agent too old to delete the record.
+    /// A forced failover invalidates the record, since sinks may have changes that this member lacks. The record is
+    /// also invalid if more than one timeline has begun since it was written. The extra timeline means that there was
+    /// a recovery, or a promotion by an agent whose release does not delete the record.
     fn holds(&self, forced_epoch: u64, timeline: i64) -> bool {
         self.epoch >= forced_epoch && (self.timeline..=self.timeline + 1).contains(&timeline)
     }
 }
 
-/// Lets streams send although tenants are rejected.
+/// While this guard exists, streams keep sending changes, although tenants are rejected.
 struct Draining<'a>(&'a AtomicBool);
 
 impl Drop for Draining<'_> {
@@ -113,8 +115,8 @@ impl Member {
         }
     }
 
-    /// Waits for streams to catch up, and returns those that did.
-    /// Tenants are still served, so a dead sink does not affect them.
+    /// Waits for streams to catch up, and returns the slots that caught up. Tenants are still served meanwhile, so the
+    /// wait for a dead sink does not affect them.
     pub(super) async fn catch_up_streams(&self) -> Slots {
         if self.host.tuning().logical_slots_on_disk().is_empty() {
             return Slots::new();
@@ -137,7 +139,7 @@ impl Member {
             return;
         }
         match self.close_and_drain(&slots).await {
-            Ok(count) => info!(count, "drained the change streams; any others will have a gap"),
+            Ok(count) => info!(count, "drained the change streams; any undrained stream will have a gap"),
             Err(error) => warn!(%error, "the change streams were not drained, and will have a gap"),
         }
     }
@@ -221,9 +223,9 @@ impl Member {
         Ok(())
     }
 
-    /// Drops the streams' slots. Call before following another member: a former primary's slots would retain WAL for
-    /// ever, and look complete after another promotion. Copies of the primary's slots stay, except after a forced
-    /// failover.
+    /// Drops the streams' slots. Call this before following another member. Otherwise a former primary's slots would
+    /// retain WAL for ever, and would wrongly appear to have missed nothing if the member were promoted again. Copies
+    /// of the current primary's slots are kept, except after a forced failover.
     pub(super) async fn drop_stream_slots(&self) -> Result<(), Error> {
         if self.stream_slots_on_disk().is_empty() {
             return Ok(());
@@ -265,7 +267,7 @@ impl Member {
 }
 
 /// Waits up to `limit` for sinks to receive everything committed so far, and returns the slots that caught up.
-/// `only` restricts the wait to those slots.
+/// If `only` is given, all other slots are ignored.
 async fn wait_for_slots(
     session: &mut PgConnection,
     only: Option<&Slots>,

@@ -19,13 +19,14 @@ use super::member::Member;
 use super::topology::{Phase, Topology};
 use crate::guard;
 
-/// The shortest call timeout. After one call to an unresponsive node,
-/// there is time to try another before the lease expires.
+/// The shortest call timeout. If one registry node does not respond, this leaves time to try another node before the
+/// lease expires.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(900);
 /// The longest call timeout. An answer that is too late to renew the lease still brings the topology.
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 12;
-/// While reports are urgent, each unanswered call adds this to their interval, so a slow registry gets fewer reports.
+/// Each unanswered call lengthens the interval between urgent reports by this much, so that a slow registry gets fewer
+/// reports.
 const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);
@@ -35,10 +36,11 @@ const URGENT_MAX: Duration = Duration::from_secs(10);
 const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
 /// A standby that has received nothing for this long expects an election.
 pub(super) const QUIET_MS: u64 = 2_000;
-/// Consecutive refusals after which this member counts as removed. One is not proof: a change of policy during a call
-/// gives the same error as a revocation.
+/// After this many consecutive refusals, the member counts as removed. A single refusal is not proof, because a change
+/// of policy during a call gives the same error as a revocation.
 const REFUSALS_MAX: u32 = 3;
-/// Consecutive failures at which a warning is logged. Fewer are normal when the registry changes its leader.
+/// A warning is logged after this many consecutive failures. Fewer failures are normal when the registry changes its
+/// leader.
 const FAILURES_LOGGED_AT: u64 = 3;
 
 /// One answer of the registry.
@@ -47,10 +49,11 @@ pub(super) struct Answer {
     pub topology: Topology,
     pub has_lease: bool,
     pub admission_version: u64,
-    /// The revision with which this member must confirm the admission version. 0: the registry waits for none.
+    /// The revision that this member must report to confirm the admission version. It is 0 if the registry is not
+    /// waiting for a confirmation.
     awaited_revision: u64,
     needed_wal_mb: Option<u64>,
-    /// The role and epoch in the report that it answers.
+    /// The role and epoch that the member sent in the corresponding report.
     pub reported: (MemberRole, u64),
 }
 
@@ -73,7 +76,8 @@ fn is_removal(status: &Status) -> bool {
     matches!(reason(status), Some(ErrorReason::GroupNotFound | ErrorReason::PrincipalRevoked))
 }
 
-/// Sends reports. Calls overlap, so that even a slow registry gets two reports a second, and each change at once.
+/// Sends reports without waiting for earlier calls to finish. That way even a slow registry gets two reports a second,
+/// and each change is sent at once.
 pub(super) async fn run(member: Arc<Member>, api: Api) {
     let mut exchange = Exchange {
         member: &member,
@@ -101,7 +105,7 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
             let (call, index) = tokio::select! {
                 biased;
                 ended = next_call => ended,
-                // Either way, it is time for the next report.
+                // Send the next report when it is due, or as soon as it has changed.
                 _ = timeout_at(due, member.report_changed.notified()), if has_room => break,
             };
             // After a success, cancel earlier calls: a retry of one would replace this report with an older one.
@@ -112,7 +116,7 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
     }
 }
 
-/// One report, and what became of it.
+/// One call that sent a report, and its result.
 struct Call {
     sent: Instant,
     lease_start: Duration,
@@ -131,13 +135,13 @@ impl Call {
     }
 }
 
-/// What the calls so far have shown.
+/// The state that is kept from one call to the next.
 struct Exchange<'a> {
     member: &'a Member,
     timeout: Duration,
     /// The last answer that was used: when it arrived, and its revision.
     last_used: Option<(Instant, u64)>,
-    /// How many calls in a row were refused as if this member had been removed, and when the last one was.
+    /// The number of consecutive refusals that suggest this member was removed, and the time of the last refusal.
     refusals: Option<(u32, Instant)>,
     failures: u64,
     is_old_registry: bool,
@@ -201,7 +205,7 @@ impl Exchange<'_> {
         self.refusals.is_some_and(|(count, _)| count >= REFUSALS_MAX)
     }
 
-    /// The time between two reports, while this many have no answer yet.
+    /// The time between two reports. `unanswered` is the number of calls that are still in flight.
     fn period(&mut self, unanswered: usize) -> Duration {
         let member = self.member;
         let latest = member.answers.borrow().as_ref().map(|a| a.topology.clone());
@@ -222,8 +226,9 @@ impl Exchange<'_> {
     }
 }
 
-/// Whether an answer is at least as new as the last one that was used. A call that was sent after that answer arrived
-/// always counts as newer: a restored registry may have a lower revision, and a registry of release 0.2 sends none.
+/// Whether an answer is at least as new as the last answer that was used. If the call was sent after the last answer
+/// arrived, the revisions are not compared. A restored registry may have a lower revision, and a registry of release
+/// 0.2 sends no revision.
 fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
     last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }

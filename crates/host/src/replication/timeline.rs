@@ -11,7 +11,7 @@ use super::saved::DivergedWal;
 /// The size that the agent's `initdb` gives WAL segments.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// The timelines that lead to one timeline, each with the LSN at which it begins, oldest first.
+/// A timeline and its ancestors, oldest first. Each entry has a timeline's number and the LSN at which it begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct History(Vec<(u32, u64)>);
 
@@ -31,7 +31,7 @@ pub(super) struct Segment {
 }
 
 impl History {
-    /// The path of a timeline's history file within the data directory. The first timeline has none.
+    /// The path of a timeline's history file within the data directory. The first timeline has no such file.
     pub(super) fn file(timeline: u32) -> Option<String> {
         (timeline > 1).then(|| format!("pg_wal/{timeline:08X}.history"))
     }
@@ -53,8 +53,8 @@ impl History {
         Ok(History(timelines))
     }
 
-    /// The history of the WAL in a data directory, which ends at `end`. History files alone would mislead: a standby
-    /// fetches them also for timelines that it cannot follow.
+    /// The history of a data directory's WAL, up to `end`. The timeline is taken from the segments' names. History
+    /// files alone would mislead, because a standby also fetches them for timelines that it cannot follow.
     pub(super) fn of_local_wal(data_dir: &Path, end: u64) -> io::Result<History> {
         let written = segments(data_dir)?.into_iter().filter(|(_, s)| s.start < end);
         let timeline = written.map(|(_, segment)| segment.timeline).max().unwrap_or(1);
@@ -66,7 +66,7 @@ impl History {
         self.0.last().map_or(1, |(timeline, _)| *timeline)
     }
 
-    /// `None` if both are the same.
+    /// The point at which the two histories diverge, or `None` if they are equal.
     pub(super) fn fork(&self, other: &History) -> Option<Fork> {
         let shared = self.0.iter().zip(&other.0).take_while(|(a, b)| a == b).count();
         let next = [self, other].into_iter().filter_map(|history| history.0.get(shared));
@@ -101,17 +101,17 @@ fn segments(data_dir: &Path) -> io::Result<Vec<(String, Segment)>> {
     Ok(found)
 }
 
-/// The end of the last segment in a data directory. Its WAL ends no later.
+/// The end of the last segment in a data directory. This is an upper bound for the end of the WAL.
 pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
     let ends = segments(data_dir)?.into_iter().map(|(_, segment)| segment.end());
     Ok(ends.max().unwrap_or_default())
 }
 
-/// Removes each timeline's first segment if it ends before the timeline begins. PostgreSQL must be stopped.
+/// Removes a timeline's first segment if the WAL in it stops before the timeline begins. PostgreSQL must be stopped.
 ///
-/// That segment begins with a copy of the previous timeline's WAL, which a standby receives again. If the standby stops
-/// during that, PostgreSQL prefers the incomplete copy to the original, and fails every start. A segment is removed
-/// only if the original has all of its bytes.
+/// A timeline's first segment begins with a copy of the previous timeline's WAL, so a standby receives that WAL a
+/// second time. If the standby stops partway through, PostgreSQL prefers the incomplete copy to the original, and
+/// fails at every start. The copy is removed only if the original contains every byte of the copy.
 pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
     let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
     for (name, segment) in &segments {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::members::SLOT_PREFIX;
 use crate::mutant;
 
-/// Networks over which members reach each other, by preference. A member in neither is reached at its first endpoint.
+/// The networks over which members reach each other, in order of preference. If a member has no endpoint in either
+/// network, its first endpoint is used.
 const NETWORKS: [&str; 2] = ["replication", "default"];
 
 /// A group's topology. The default is a group that has only this member.
@@ -15,7 +16,7 @@ const NETWORKS: [&str; 2] = ["replication", "default"];
 pub(super) struct Topology {
     pub epoch: u64,
     pub phase: Phase,
-    /// The member to follow. `None` during an election, and if this member leads.
+    /// The member to follow. `None` during an election, or if this member is the leader.
     pub upstream: Option<String>,
     /// The other members.
     pub peers: Vec<Peer>,
@@ -23,10 +24,10 @@ pub(super) struct Topology {
     pub abandoned_epochs: Vec<u64>,
     pub reinit_revision: u64,
     pub system_identifier: String,
-    /// The lease length. 0: the default.
+    /// The lease length, or 0 for the default.
     #[serde(default)]
     pub lease_ms: u64,
-    /// Empty outside a switchover, and from a registry of release 0.1.
+    /// The member that takes over in a switchover. Empty at other times. A registry of release 0.1 never sets it.
     #[serde(default)]
     pub switchover_target: String,
     /// A tenant of the group has a change stream.
@@ -35,7 +36,8 @@ pub(super) struct Topology {
     /// A tenant of the group has a new stream, whose tables are not checked yet.
     #[serde(default)]
     pub has_new_streams: bool,
-    /// A database is damaged on the leader and not here, so only an operator may have this member cloned again.
+    /// A database is damaged on the leader, but intact on this member. A new clone would overwrite the intact copy, so
+    /// the member is cloned again only if an operator asks.
     #[serde(default)]
     pub keep_data: bool,
     /// The epoch of the last forced failover; 0 if there was none.
@@ -57,7 +59,7 @@ pub(super) enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Peer {
     pub name: String,
-    /// Host and port, once it has advertised them.
+    /// The member's host and port, once it has advertised them.
     pub address: Option<(String, u16)>,
 }
 
@@ -70,7 +72,8 @@ pub(super) struct Quorum {
 }
 
 impl Topology {
-    /// The topology as the member `own` sees it. Names are checked, because they go into configuration files.
+    /// Parses the topology for the member named `own`. Member names are validated, because they go into configuration
+    /// files.
     pub(super) fn parse(wire: v1::Topology, own: &str) -> Result<Topology, String> {
         let is_member = wire.members.iter().any(|member| member.name == own);
         let phase = match wire.phase() {

@@ -15,7 +15,7 @@ use crate::handle::Host;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const POLLS_MAX: u32 = 75;
 
-/// Counts rounds that each terminate the sessions they find.
+/// Tracks a loop that terminates sessions. In each round, the caller terminates the sessions that it finds.
 #[derive(Default)]
 pub struct TerminationProgress {
     ended: u64,
@@ -24,8 +24,8 @@ pub struct TerminationProgress {
 }
 
 impl TerminationProgress {
-    /// Records a round. Returns the total of ended sessions once two rounds in a row have found none; the second
-    /// catches a session that was still connecting.
+    /// Records a round. Once two rounds in a row have found no session, returns the total number of terminated
+    /// sessions. The second round is needed to catch a session that was still connecting during the first.
     pub async fn record(&mut self, whose: &str, found: u64) -> Result<Option<u64>, Error> {
         self.ended += found;
         self.rounds += 1;
@@ -50,8 +50,8 @@ const CONNECTING_MAX: Duration = Duration::from_secs(21);
 /// Waits until every backend that is connecting now has logged in or exited. Such a backend still uses the HBA rules
 /// from when it connected.
 ///
-/// A backend of one of `logins` that is still connecting after `CONNECTING_MAX` is terminated. Its client is stalling
-/// on purpose, with `post_auth_delay`.
+/// If a backend belongs to one of `logins` and is still connecting after `CONNECTING_MAX`, it is terminated. A login
+/// takes that long only if the client stalls on purpose, with `post_auth_delay`.
 pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     let until = Instant::now() + CONNECTING_MAX;
     let mut pending = host.postmaster().processes()?;
@@ -70,7 +70,7 @@ pub async fn wait_for_connecting_backends(host: &Host, logins: &[Ident]) -> Resu
     }
 }
 
-/// Ends all sessions of these logins, also those that are still connecting and that no catalog shows yet.
+/// Ends all sessions of these logins. This includes sessions that are still connecting, which no catalog shows yet.
 pub async fn end_all_of(host: &Host, logins: &[Ident]) -> Result<(), Error> {
     end_those(host, logins, host.postmaster().processes()?).await
 }

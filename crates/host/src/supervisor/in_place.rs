@@ -1,7 +1,7 @@
-//! Restarts the primary of a group with standbys as the primary, without an election.
+//! Restarts the primary of a group with standbys. The server remains the primary, and there is no election.
 //!
-//! This is the only way to lower a limit such as `max_connections`. A server that starts as a standby needs at least
-//! the value that is recorded in the WAL that it replays.
+//! This is the only way to lower a limit such as `max_connections`. Every other start is as a standby, and a standby's
+//! limits must be at least as high as the limits recorded in the WAL that it replays.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Supervisor {
             while self.postmaster.exists() {
                 sleep(POLL).await;
             }
-            // Crash recovery could show commits that no standby has.
+            // Require a clean shutdown. Crash recovery could make commits visible that no standby has received.
             let is_clean = self.installation.control_file().await?.shutdown_lsn().is_some();
             if !is_clean || self.postmaster.is_stopping() || !has_lease() {
                 return Err(failed("its shutdown was interrupted"));

@@ -83,7 +83,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Starts the instance unless it runs, and waits until it answers. Adopts one that an earlier agent process left.
+    /// Starts the instance if it is not running, and waits until it answers. If an earlier agent process left the
+    /// instance running, it is adopted.
     pub async fn ensure_running(&self) -> Result<(), Error> {
         let _guard = self.lifecycle_lock.lock().await;
         if self.postmaster.stopping.load(Ordering::SeqCst) {
@@ -95,7 +96,8 @@ impl Supervisor {
     /// Starts the postmaster. If it exits at once, it is started again with backoff, because the children of a killed
     /// postmaster hold its shared memory for a moment. All these attempts count as one start.
     ///
-    /// In a group with standbys this only waits: replication starts PostgreSQL there, and never as a primary.
+    /// In a group with standbys, this function only waits. The replication code starts PostgreSQL in such a group, and
+    /// starts it as a standby.
     pub(crate) async fn bring_up(&self) -> Result<(), Error> {
         let began = Instant::now();
         let (mut is_counted, mut activity) = (false, Activity::begin());
@@ -134,14 +136,14 @@ impl Supervisor {
     pub(crate) async fn note_exit(&self) {
         let phase = std::mem::replace(&mut self.postmaster.restarts.lock().phase, Phase::Down);
         let child = self.postmaster.child.lock().take();
-        // Only its parent learns how a process ended.
+        // The exit status is known only if this agent process is the postmaster's parent.
         let status = child.and_then(|mut child| child.try_wait().ok()?);
         let status = status.map_or("unknown".to_owned(), |status| status.to_string());
         match phase {
             Phase::Down => {}
             Phase::Running(pid) => warn!(pid, status, "PostgreSQL exited unexpectedly; restarting it"),
             Phase::Starting(pid) => {
-                // The logging collector writes the postmaster's last lines a moment after it has exited.
+                // The logging collector writes the last log lines a moment after the postmaster has exited.
                 tokio::time::sleep(POLL_INTERVAL).await;
                 let reason = self.installation.start_failure(pid);
                 if self.auditing.give_up_pgaudit(&reason) {
@@ -150,7 +152,7 @@ impl Supervisor {
                         warn!(%error, "postgresql.conf could not be written");
                     }
                 } else if self.postmaster.check_space().is_ok() {
-                    // A full disk is not the fault of a setting.
+                    // Revert settings only if the disk has space. Otherwise a setting would be blamed for a full disk.
                     let _files = self.config_files.lock().await;
                     if self.tuning.take_back_settings()
                         && let Err(error) = self.config_files.write_conf()

@@ -1,4 +1,4 @@
-//! Starts the postmaster of a group with standbys, where it never starts as a primary.
+//! Starts PostgreSQL as a standby. In a group with standbys, even the future primary starts this way.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,8 @@ use super::Supervisor;
 use crate::guard;
 
 const NO_LISTENER: &str = "--listen_addresses=";
-/// Holds replay before the next commit, for far longer than the agent needs to restore an operator's pause.
+/// Stops replay before the next commit. This gives the agent ample time to pause replay again, if an operator had
+/// paused it before a restart.
 const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
 
 /// Whether a standby accepts TCP connections. Its Unix socket is always there.
@@ -17,7 +18,7 @@ const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
 pub(crate) enum Listener {
     On,
     Off,
-    /// For a standby whose replay was paused, which a restart would resume.
+    /// Like `Off`, but also holds replay back. Used if replay was paused, because a plain restart would resume it.
     OffAndReplayHeld,
 }
 
@@ -49,7 +50,7 @@ impl Supervisor {
         if !self.postmaster.is_start_due() {
             return Ok(());
         }
-        // The children of a killed postmaster hold its shared memory.
+        // Kill any children left by a killed postmaster. They hold its shared memory, which would block the start.
         let data_dir = &self.installation.settings.data_dir;
         guard::kill_postgres(data_dir).await?;
         repair(data_dir);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Values;
 
-/// Parts of messages about failures that no setting causes.
+/// If an error message contains one of these strings, the failure was not caused by a setting.
 const UNRELATED: [&str; 5] = [
     "pre-existing shared memory block",
     "lock file",
@@ -14,9 +14,9 @@ const UNRELATED: [&str; 5] = [
     "could not create listen socket",
     "could not load server certificate",
 ];
-/// Parts of messages that show that the machine no longer has what a setting needs.
+/// If an error message contains one of these strings, the machine lacks a resource that a setting needs.
 const SHORTAGES: [&str; 4] = ["memory", "semaphores", "could not access file", "could not load library"];
-const NO_MESSAGE: &str = "PostgreSQL ended without a message while it started; see its log and the kernel's";
+const NO_MESSAGE: &str = "PostgreSQL exited during startup without a message; see its log and the kernel log";
 
 /// One attempt to start PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +33,9 @@ impl Attempt {
         Attempt { values: accepted.clone(), last_good: last_good.clone(), blamed: Values::new() }
     }
 
-    /// The next attempt, after this one failed with `output`. It reverts as few settings as the message allows.
-    /// `None`: nothing is left to revert, so the settings are not the cause.
+    /// Returns the next attempt after this attempt has failed with `output`. The error message is used to revert as
+    /// few settings as possible. Returns `None` if nothing is left to revert, which means that the settings are not
+    /// the cause.
     pub(crate) fn next(mut self, output: &str, restart_only: &BTreeSet<String>) -> Option<Attempt> {
         let message = error_message(output);
         let mentions = |parts: &[&str]| message.as_ref().is_some_and(|m| parts.iter().any(|p| m.contains(p)));
@@ -74,7 +75,7 @@ impl Attempt {
     }
 }
 
-/// The error and its details in what `postgres` wrote to stderr before it exited.
+/// Extracts the error and its details from the text that `postgres` wrote to stderr before it exited.
 pub(crate) fn error_message(output: &str) -> Option<String> {
     fn after<'a>(line: &'a str, labels: &[&str]) -> Option<&'a str> {
         Some(labels.iter().find_map(|label| line.split_once(label))?.1)

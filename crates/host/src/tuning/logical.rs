@@ -1,7 +1,8 @@
-//! Decides whether PostgreSQL runs with `wal_level = logical`, and lets it still start after the level is lowered.
+//! Decides whether PostgreSQL runs with `wal_level = logical`. Also makes sure that PostgreSQL can still start after
+//! the level is lowered.
 //!
-//! An instance that this release creates always uses `logical`. An instance from an earlier release uses it while its
-//! group has change streams, or once an operator has set it.
+//! An instance that this release creates always uses `logical`. An instance from an earlier release uses `logical`
+//! while its group has change streams, or once an operator has set `wal_level`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,17 +13,18 @@ use tracing::info;
 
 use super::{Tuning, Values};
 
-/// A file in the agent's state directory that exists while the group has streams. With it, the agent can choose
-/// `wal_level` at a start while the registry is unreachable.
+/// This file exists in the agent's state directory while the group has streams. It lets the agent choose `wal_level`
+/// for a start even if the registry is unreachable.
 pub(crate) const STREAMS_FILE: &str = "logical-wal";
 /// A file in the data directory of an instance that always uses `wal_level = logical`. Clones, rewinds and base backups
 /// copy the file, so a standby has its primary's level from its first start.
 const MARKER: &str = "reeve_logical_wal";
-/// Slots and WAL senders that streams leave free. Twice PostgreSQL's default, since a stream's old sender may linger.
+/// How many slots and WAL senders are configured in addition to those for streams. This is twice PostgreSQL's default,
+/// because a stream's old WAL sender may linger.
 const RESERVED: usize = 20;
 /// Sizes the lock table that all sessions share. A migration that creates 2,000 tables holds 26,000 locks.
 const LOCKS_PER_TRANSACTION: u32 = 256;
-/// In a slot's `state` file: the OID of its database, which is 0 for a physical slot.
+/// The bytes of a slot's `state` file that hold the OID of the slot's database. The OID is 0 for a physical slot.
 const DATABASE_BYTES: std::ops::Range<usize> = 80..84;
 
 /// Whether the group has streams.
@@ -59,13 +61,15 @@ impl Tuning {
         self.installation.write_owned(&data_dir.join(MARKER), b"")
     }
 
-    /// The sized defaults, replaced by the group's settings where it has any, and the settings for logical decoding.
+    /// Merges the memory-based defaults, the group's settings, and any settings for logical decoding. Later sources
+    /// override earlier ones.
     pub(crate) fn tuned_values(&self) -> Values {
         let mut values = self.values();
         if self.wants_logical_wal() {
             values.extend(settings());
         }
-        // An instance of an earlier release keeps PostgreSQL's default: a change would need a restart.
+        // An instance from an earlier release keeps PostgreSQL's default for the lock table, because a change would
+        // need a restart.
         if self.installation.settings().data_dir.join(MARKER).exists() {
             let locks = values.entry("max_locks_per_transaction".to_owned());
             locks.or_insert_with(|| LOCKS_PER_TRANSACTION.to_string());
@@ -73,12 +77,13 @@ impl Tuning {
         values
     }
 
-    /// Options for a start. PostgreSQL refuses to start with a lower `wal_level` while any logical slot exists.
+    /// Command-line options that keep `wal_level = logical` while leftover logical slots exist. PostgreSQL refuses to
+    /// start with a lower `wal_level` until those slots are gone.
     pub(crate) fn options_for_logical_slots(&self) -> Vec<String> {
         if self.wants_logical_wal() || self.logical_slots_on_disk().is_empty() {
             return Vec::new();
         }
-        info!("wal_level stays logical until a start without logical replication slots");
+        info!("wal_level stays logical until PostgreSQL restarts with no logical replication slots left");
         let slots = STREAMS_MAX + RESERVED;
         vec!["--wal_level=logical".to_owned(), format!("--max_replication_slots={slots}")]
     }

@@ -20,7 +20,8 @@ pub(super) fn available_mb(root: &Path) -> io::Result<u64> {
     Ok(limits.map(|bytes| bytes / MB).fold(total_mb, u64::min))
 }
 
-/// The lowest limit, in bytes, of the cgroup on one line of `/proc/self/cgroup` and of its parents.
+/// The lowest memory limit, in bytes, among a cgroup and its parents. `line` is the cgroup's line in
+/// `/proc/self/cgroup`.
 fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
     let (mount, file) = match controllers {

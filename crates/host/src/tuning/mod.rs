@@ -1,5 +1,5 @@
-//! Computes PostgreSQL's settings from the sized defaults and the group's settings,
-//! and reverts some after a failed start.
+//! Computes PostgreSQL's settings from the memory-based defaults and the group's settings. After a failed start,
+//! reverts the settings that probably caused the failure.
 
 pub(crate) mod fallback;
 pub(crate) mod logical;
@@ -37,7 +37,7 @@ pub struct Tuning {
     /// Where the output of the latest postmaster begins in the startup log.
     pub(crate) output_offset: AtomicU64,
 
-    /// The primary of a group with standbys is to restart without an election.
+    /// Set to request that the primary of a group with standbys restarts without an election.
     pub(crate) in_place_request: watch::Sender<bool>,
 }
 
@@ -60,14 +60,15 @@ impl Tuning {
         })
     }
 
-    /// The sized defaults, replaced by the group's settings where it has any.
+    /// The memory-based defaults, overridden by the group's settings.
     fn values(&self) -> Values {
         let mut values = self.defaults.clone();
         values.extend(self.stored.lock().values().clone());
         values
     }
 
-    /// Call before each start of the postmaster. Records that it starts with values that are not proven yet.
+    /// Call before each start of the postmaster. If the settings have changed since the last successful start, records
+    /// this start as an `Attempt`.
     pub(crate) fn prepare_start(&self) {
         let length = fs::metadata(self.installation.startup_log()).map_or(0, |file| file.len());
         self.output_offset.store(length, Ordering::SeqCst);
@@ -79,8 +80,7 @@ impl Tuning {
     }
 
     /// Reverts the settings that most likely caused a failed start. Call when the postmaster has exited without ever
-    /// answering. Returns whether postgresql.conf must be written again. The caller holds the lock of the generated
-    /// files.
+    /// answering. Returns whether postgresql.conf must be written again. The caller must hold the `ConfigFiles` lock.
     pub(crate) fn take_back_settings(&self) -> bool {
         let output = read_from(&self.installation.startup_log(), self.output_offset.load(Ordering::SeqCst));
         let before = self.stored.lock().clone();

@@ -21,31 +21,33 @@ pub(crate) struct StoredSettings {
     /// The registry's revision when it sent `desired`.
     pub read_revision: Revision,
     pub desired: Config,
-    /// The values in use: each desired value that PostgreSQL accepted, and the previous value of each rejected one.
+    /// The values in use. A setting has its desired value if PostgreSQL accepted that value, and otherwise keeps its
+    /// previous value.
     pub accepted: Values,
-    /// What `accepted` was when PostgreSQL last started.
+    /// The value of `accepted` at PostgreSQL's last successful start.
     pub last_good: Values,
     /// The settings that PostgreSQL reads only when it starts.
     pub restart_only: BTreeSet<String>,
     pub rejected: BTreeMap<String, Rejection>,
-    /// A start with values other than `last_good`, until PostgreSQL answers.
+    /// Set while PostgreSQL is starting with values other than `last_good`. Cleared when PostgreSQL answers.
     pub attempt: Option<Attempt>,
     /// The last restart request that was carried out.
     pub restart_done: Revision,
-    /// A restart that has begun, and the postmaster that it must replace.
+    /// The restart request that is in progress, and the identity of the postmaster that the restart must replace.
     pub restarting: Option<(Revision, Option<String>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rejection {
-    /// The desired value's revision. `None`: the setting was removed, and PostgreSQL does not start without it.
+    /// The revision of the rejected value. `None` means that the setting's removal was rejected, because PostgreSQL
+    /// does not start without the setting.
     pub revision: Option<Revision>,
     pub message: String,
 }
 
 impl StoredSettings {
     pub(crate) fn read(folder: &Path) -> io::Result<StoredSettings> {
-        // Without the file, the registry sends the group's settings again.
+        // If the file is missing, start with no settings. The registry sends the group's settings again.
         let stored = disk::read_state(&folder.join(FILE), Some(FORMAT))?;
         Ok(stored.unwrap_or(StoredSettings { format: FORMAT, ..StoredSettings::default() }))
     }
@@ -59,7 +61,7 @@ impl StoredSettings {
         self.attempt.as_ref().map_or(&self.accepted, |attempt| &attempt.values)
     }
 
-    /// Takes a new desired state, and returns the values in it that PostgreSQL has not seen yet.
+    /// Stores new desired settings, and returns the values that PostgreSQL has neither accepted nor rejected yet.
     pub(crate) fn desire(&mut self, desired: Config) -> Values {
         let revision_of = |name: &String| desired.settings.get(name).map(|setting| setting.revision);
         self.rejected.retain(|name, rejection| rejection.revision == revision_of(name));

@@ -1,4 +1,4 @@
-//! The programs, the whole suite and the tests of one crate share one development build.
+//! Checks that one development build serves for the programs, the full test suite, and any single crate's tests.
 
 use std::collections::BTreeSet;
 use std::process::Command;

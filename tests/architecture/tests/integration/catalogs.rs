@@ -1,4 +1,5 @@
-//! Only one file of the product edits PostgreSQL's catalogs, and none creates objects in `pg_catalog`.
+//! Checks that only one source file edits PostgreSQL's catalogs, and that no other file creates objects in
+//! `pg_catalog`.
 
 use crate::workspace::files;
 
@@ -23,7 +24,7 @@ const KINDS: [&str; 12] = [
 ];
 const USES: [&str; 6] = ["execute", "alter", "drop", "add", "on", "lock"];
 
-/// The places in Rust or SQL source that break the rule. Comments and unit tests do not count.
+/// Finds the catalog edits in Rust or SQL source. Comments and unit tests are ignored.
 fn edits(text: &str) -> Vec<String> {
     let code = text.split("\nmod tests {").next().unwrap_or_default();
     let lines =

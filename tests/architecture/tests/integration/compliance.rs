@@ -1,4 +1,4 @@
-//! Every control in docs/compliance.md names a test, and that test exists.
+//! Checks that every compliance control in docs/compliance.md refers to a test that exists.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::workspace::root;
 const HEADING: &str = "| Test |";
 
 #[test]
-fn every_control_names_tests_that_exist() {
+fn every_control_refers_to_tests_that_exist() {
     let page = fs::read_to_string(root().join("docs/compliance.md")).unwrap();
     let read = |path: &str| fs::read_to_string(root().join("docs").join(path)).ok();
     assert!(rows(&page).count() >= 30);
@@ -32,7 +32,8 @@ fn rows(page: &str) -> impl Iterator<Item = &str> {
     tables.flat_map(|table| table.lines().skip(2).take_while(|line| line.starts_with('|')))
 }
 
-/// A row's last cell holds links such as ``[`name`](../path.rs)``.
+/// Finds rows that name no test, or a test that does not exist. A row's last cell holds links such as
+/// ``[`name`](../path.rs)``.
 fn problems(page: &str, read: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut problems = Vec::new();
     for row in rows(page) {

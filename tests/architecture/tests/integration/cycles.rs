@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workspace::{breaches, crate_sources, paths_from_root, sources, top_module};
 
-/// Each top-level module, and the others that it imports.
+/// Maps each top-level module to the top-level modules that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Builds the import graph from `crate::` and `super::` paths. The paths of `files` are relative to `src`.

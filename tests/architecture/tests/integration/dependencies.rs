@@ -1,4 +1,4 @@
-//! Which crates may depend on which.
+//! Checks that each crate depends only on the crates and libraries that are allowed for it.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ fn manifest(folder: &str) -> toml::Table {
     toml_of(&format!("{folder}/Cargo.toml"))
 }
 
-/// The workspace crates among the dependencies that are not allowed.
+/// The workspace crates that are in `dependencies` but not in `allowed`.
 fn forbidden<'a>(dependencies: &'a BTreeSet<String>, allowed: &str) -> Vec<&'a str> {
     let crates = dependencies.iter().filter_map(|name| name.strip_prefix("reeve-"));
     crates.filter(|name| !allowed.split(' ').any(|one| one == *name)).collect()
@@ -119,7 +119,7 @@ fn the_domain_depends_only_on_pure_libraries() {
 fn raft_sled_and_cedar_are_each_used_by_one_crate() {
     let lock = toml_of("Cargo.lock");
     for (folder, _) in CRATES {
-        // The lock file includes the workspace crates' dev-dependencies, so start from each crate's manifest.
+        // Take the direct dependencies from the manifest, because the lock file also lists dev-dependencies.
         let mut libraries = linked(&manifest(folder));
         libraries.retain(|name| !name.starts_with("reeve-"));
         let all = closure(&lock, &libraries);

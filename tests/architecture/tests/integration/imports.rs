@@ -62,7 +62,7 @@ fn the_domain_is_pure() {
 }
 
 #[test]
-fn the_registrys_folders_import_only_what_they_may() {
+fn registry_folders_have_no_forbidden_imports() {
     let bad = planted("use crate::{api::Context, archive};");
     for (folder, banned) in FORBIDDEN {
         assert!(!breaches(&bad, banned).is_empty(), "a planted import is not detected in {folder}");
@@ -82,8 +82,8 @@ fn only_the_archive_uses_sled() {
     assert!(!inside.is_empty() && outside.is_empty(), "{outside:#?}");
 }
 
-/// The places where the CLI's shared code names a command's module. Two are exempt: `app.rs`, which dispatches to the
-/// commands, and unit tests, which may use commands as examples.
+/// The places where the CLI's shared code refers to a command's module. `app.rs` is exempt, because it dispatches to
+/// the commands. Unit tests are also exempt, because they may use commands as examples.
 fn commands_in_shared_code(mut files: Vec<(String, String)>) -> Vec<String> {
     files
         .retain(|(file, _)| !file.starts_with("crates/cli/src/commands/") && file != "crates/cli/src/app.rs");

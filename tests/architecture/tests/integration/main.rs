@@ -1,5 +1,5 @@
-//! Checks that crates and modules depend on each other only as docs/contributing/architecture.md says,
-//! and that docs name real tests.
+//! Checks that crates and modules depend on each other only as docs/contributing/architecture.md allows. Also checks
+//! that the tests mentioned in the documentation exist.
 
 mod build;
 mod catalogs;

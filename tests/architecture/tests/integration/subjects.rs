@@ -1,13 +1,13 @@
-//! Each folder in `crates/domain/src` is one subject, such as `backup`, and uses only the subjects that `MAY_USE`
-//! lists.
+//! Each folder in `crates/domain/src` covers one subject, such as `backup`. These tests check that a subject imports
+//! only the modules that `MAY_USE` allows for it.
 
 use crate::workspace::{crate_sources, paths_from_root, top_module};
 
-/// What every subject may use. The first four are value types from `reeve-types`.
+/// The modules that every subject may use. The first four are value types from `reeve-types`.
 const SHARED: &str = "digest ids secret values machine access::role cluster::version";
 
-/// Each subject, and what else it may use. Only `compliance` may use all of `monitoring`. `machine` may use
-/// `monitoring::alert`, because it stores the alerts.
+/// Each subject, and the modules that it may use in addition to `SHARED`. Only `compliance` may use all of
+/// `monitoring`. `machine` stores the alerts, so it may use `monitoring::alert`.
 const MAY_USE: [(&str, &str); 12] = [
     ("access", "backup group tenant"),
     ("audit", "access backup group"),
@@ -29,7 +29,8 @@ fn is_within(path: &str, modules: &str) -> bool {
     rests.any(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// `files` have paths below `src`. A re-export at the crate's root is refused, because it would hide its subject.
+/// Finds imports that are not allowed. The paths of `files` are relative to `src`. Importing a re-export from the
+/// crate's root is a violation, because the path does not show the item's subject.
 fn violations(files: &[(String, String)]) -> Vec<String> {
     let mut found = Vec::new();
     for (file, text) in files.iter().filter(|(file, _)| file != "lib.rs") {
@@ -66,12 +67,12 @@ fn planted_violations_are_found() {
 }
 
 #[test]
-fn each_subject_uses_only_what_the_table_lists() {
+fn each_subject_uses_only_its_allowed_modules() {
     assert_eq!(violations(&crate_sources("domain")), Vec::<String>::new());
 }
 
 #[test]
-fn the_table_lists_nothing_that_is_unused() {
+fn every_allowed_module_is_used() {
     let files = crate_sources("domain");
     let mut unused = Vec::new();
     for (own, allowed) in MAY_USE {

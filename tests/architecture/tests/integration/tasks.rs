@@ -1,8 +1,8 @@
-//! The agent's three crates start no task without an owner: they use `reeve_host::tasks::Tasks`, or a `JoinSet`.
+//! Checks that every task in the agent's three crates has an owner: `reeve_host::tasks::Tasks`, or a `JoinSet`.
 
 use crate::workspace::{breaches, sources};
 
-/// These return a `JoinHandle`, and dropping one leaves its task running.
+/// These functions return a `JoinHandle`. Dropping the handle leaves the task running.
 const DETACHING: [&str; 3] = ["tokio::spawn", "task::spawn", "task::spawn_local"];
 
 #[test]

@@ -1,4 +1,4 @@
-//! Reads the workspace's manifests, its lock file, and the paths that source files name.
+//! Reads the workspace's manifests and lock file, and extracts Rust paths such as `std::fs` from source files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -54,7 +54,7 @@ pub fn closure(lock: &toml::Table, start: &BTreeSet<String>) -> BTreeSet<String>
     found
 }
 
-/// Every Rust file below a folder of the root, as (path below the root, text).
+/// Every Rust file below `folder`, as (path, text). All paths are relative to the workspace's root.
 pub fn sources(folder: &str) -> Vec<(String, String)> {
     files(folder, &["rs"])
 }
@@ -111,8 +111,8 @@ pub fn top_module(file: &str) -> &str {
     file.split(['/', '.']).next().unwrap()
 }
 
-/// The paths in a file below `src` that reach the crate's root by `crate::` or by enough `super::`, without that
-/// prefix.
+/// The Rust paths in `text` that start at the crate's root, either with `crate::` or with enough `super::` segments.
+/// The paths are returned without that prefix. `file` is relative to `src`.
 pub fn paths_from_root(file: &str, text: &str) -> BTreeSet<String> {
     let depth = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').count();
     // A module of unit tests is one level deeper than its file.
@@ -149,7 +149,7 @@ pub fn breaches(files: &[(String, String)], banned: &[&str]) -> Vec<String> {
     files.iter().flat_map(mentions).collect()
 }
 
-/// A source without its comments and the contents of its strings.
+/// Removes the comments and string literals from source code.
 fn code_of(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,7 +1,7 @@
 //! Moves nodes' wall clocks by an hour with libfaketime. The monotonic clock and timers are unaffected.
 //!
-//! `inject` sets all clocks two hours ahead, and then moves one node's by an hour. `inject_on_one_node` moves only one
-//! node's clock.
+//! `inject` sets all clocks two hours ahead, and then moves one node's clock by an hour. `inject_on_one_node` moves
+//! one node's clock, and leaves the other clocks correct.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -69,8 +69,8 @@ impl Clocks {
     }
 }
 
-/// Moves only one node's clock. Its connections are reset meanwhile, so that certificates are verified in both
-/// directions with the wrong time. Returns false if the fleet has no fake clocks.
+/// Moves only one node's clock. The node's incoming and outgoing connections are then reset, so that certificates are
+/// verified while the clock is wrong. Returns false if the fleet has no fake clocks.
 pub async fn inject_on_one_node(
     world: &mut ChaosFleet,
     who: NodeRole,
@@ -96,7 +96,7 @@ pub async fn inject_on_one_node(
     Ok(true)
 }
 
-/// Resets all clocks. It takes effect within `CLOCK_RELOAD_DELAY`.
+/// Resets all clocks. The reset takes effect within `CLOCK_RELOAD_DELAY`.
 pub fn clocks_right(world: &ChaosFleet) -> Result<()> {
     let clocks = world.clocks.as_ref().context("the fleet has no fake clocks")?;
     world.others(0).iter().try_for_each(|id| clocks.set(*id, 0))
@@ -109,7 +109,8 @@ pub async fn break_connections(world: &ChaosFleet, id: u64) {
     world.fleet.hops().heal();
 }
 
-/// Moves all clocks ahead, and one node's by a further hour either way. Returns false without fake clocks.
+/// Moves all clocks two hours ahead, and then moves one node's clock an hour ahead or back. Returns false if the fleet
+/// has no fake clocks.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, jump: Jump, long: Duration) -> Result<bool> {
     let Some(clocks) = &world.clocks else {
         return Ok(false);

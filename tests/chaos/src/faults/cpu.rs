@@ -4,10 +4,10 @@ use std::process::{Child, Command};
 
 use anyhow::Result;
 
-/// A busy loop that also ends if this process is killed.
+/// A busy loop for the shell. It ends when the test process is gone, even if that process was killed.
 const SPIN: &str = r#"while kill -0 "$0"; do :; done"#;
 
-/// Busy processes, until this value is dropped.
+/// Processes that keep the CPU busy until this value is dropped.
 pub struct CpuLoad(Vec<Child>);
 
 impl CpuLoad {

@@ -1,6 +1,7 @@
-//! The faults that can be injected into a fleet, one per file, each with its recovery.
+//! The faults that can be injected into a fleet. Each file injects one kind of fault, and also undoes it.
 //!
-//! A scenario calls the faults that it needs. `inject` applies any of them for a while, for runs that pick at random.
+//! A scenario calls the faults that it needs directly. Runs that pick faults at random use `inject`, which applies a
+//! given fault for a while.
 
 pub mod certificates;
 pub mod clock;
@@ -62,7 +63,7 @@ pub enum Fault {
     Upgrade,
 }
 
-/// The faults that work on any fleet. The others need fake clocks, small disks, root or much time.
+/// The faults that work on any fleet. The other faults need fake clocks, small disks or root, or take a long time.
 pub const PLAIN: [Fault; 16] = [
     Fault::Kill(node::kill::KillTarget::Leader),
     Fault::Kill(node::kill::KillTarget::Follower),
@@ -82,7 +83,7 @@ pub const PLAIN: [Fault; 16] = [
     Fault::Freeze(Follower),
 ];
 
-/// The remaining faults, for a fleet that has what they need.
+/// The faults that are not in `PLAIN`. They need a fleet with the right setup.
 pub const FURTHER: [Fault; 33] = [
     Fault::Slow(Leader),
     Fault::Slow(Follower),
@@ -119,7 +120,8 @@ pub const FURTHER: [Fault; 33] = [
     Fault::SlowDisks,
 ];
 
-/// Injects a fault for `long`, or for as long as it takes. Returns false if the fleet lacks what the fault needs.
+/// Injects a fault for the duration `long`. Some faults, such as an upgrade, run until they are done instead. Returns
+/// false if the fleet is not set up for the fault.
 pub async fn inject(world: &mut ChaosFleet, fault: Fault, long: Duration) -> Result<bool> {
     match fault {
         Fault::Kill(crowd) => node::kill::inject(world, crowd, long).await?,

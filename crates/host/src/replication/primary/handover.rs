@@ -1,8 +1,9 @@
 //! Gets all of a primary's WAL to its successor, before and during a clean shutdown.
 //!
-//! A shutdown fills the rest of its WAL segment, up to 16 MB, and accepts no connection while that is sent: clients
-//! wait, and a standby that times out cannot reconnect. So the segment is filled beforehand, at the pace of the link,
-//! while the primary still serves.
+//! When PostgreSQL shuts down, it pads the current WAL segment with up to 16 MB. It accepts no connection while it
+//! sends this padding, so clients wait, and a standby that times out cannot reconnect. To avoid that delay, the agent
+//! fills the segment beforehand, while the primary still serves clients. It writes only as fast as the standbys
+//! receive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +25,15 @@ const CHUNK_BYTES: i64 = 256 << 10;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// How long a switchover's target may make no progress.
-/// Longer than the registry waits before it cancels the switchover.
+/// How long to wait for a switchover's target that makes no progress. This is longer than the timeout after which the
+/// registry cancels the switchover.
 const TARGET_STALL_MAX: Duration = Duration::from_secs(60);
-/// A standby that disconnects after stalling this long has timed out. One that disconnects sooner has shut down.
+/// If a standby stalls this long and then disconnects, it is assumed to have timed out. If it disconnects sooner, it
+/// is assumed to have shut down.
 const TIMED_OUT_MS: u64 = 3_500;
 /// How long to wait for the registry to add a caught-up standby to the quorum. Only a quorum member can be elected.
 const QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// Once the successor has everything, the other standbys and the archiver get this long.
+/// Once the successor has all the WAL, the other standbys and the archiver get this long to finish.
 const OTHERS_WAIT: Duration = Duration::from_millis(300);
 
 const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8";
@@ -40,7 +42,7 @@ const SENDERS: &str = "SELECT application_name, pid, coalesce(flush_lsn - '0/0',
     coalesce(write_lsn - '0/0', 0)::int8 \
     FROM pg_stat_replication WHERE usename = $1 AND state IN ('catchup', 'streaming')";
 
-/// A standby's name, the process that sends it WAL, how much it has flushed, and where it last wrote.
+/// A standby's name, the pid of its WAL sender, its flush position, and its write position.
 type Sender = (String, i32, i64, i64);
 
 /// The standbys that may take over.
@@ -52,16 +54,16 @@ struct Successors {
 
 #[derive(Default)]
 struct Progress {
-    /// The write position. A reconnected standby receives its current segment again from the start, and meanwhile its
-    /// flush position does not move.
+    /// The write position. The flush position would not show all progress: it stands still while a reconnected standby
+    /// receives its current segment again from the start.
     written: i64,
     /// Whether to keep waiting for the standby while it is disconnected.
     may_return: bool,
 }
 
 impl Member {
-    /// Returns once little is left for a shutdown to do, or no standby makes progress. `target` is empty unless the
-    /// registry has chosen the successor.
+    /// Sends WAL to the standbys in advance, so that the shutdown has little left to send. Gives up if no standby
+    /// makes progress. `target` is the successor that the registry has chosen, or is empty.
     pub(in crate::replication) async fn prepare_shutdown(&self, target: &str) {
         match self.send_wal_ahead(target).await {
             Ok(senders) => {
@@ -71,8 +73,8 @@ impl Member {
         }
     }
 
-    /// Waits for the WAL senders to exit. Call after the shutdown checkpoint: each exits once its standby has flushed
-    /// that checkpoint, or has timed out.
+    /// Waits for the WAL senders to exit. Call this after the shutdown checkpoint. A WAL sender exits once its standby
+    /// has flushed that checkpoint or has timed out.
     pub(super) async fn wait_for_last_wal(&self) {
         let awaited = std::mem::take(&mut self.memory.lock().awaited_senders);
         let is_awaited = |pid: &i32| awaited.is_empty() || awaited.contains(pid);
@@ -101,7 +103,7 @@ impl Member {
         let local = sqlx::query("SET synchronous_commit = local");
         local.execute(&mut session).await?;
         successors.advanced_at = Instant::now();
-        // Other writes may begin the next segment during the first pass.
+        // Fill twice, because other writes may start a new segment during the first pass.
         let mut caught_up = Vec::new();
         for _ in 0..2 {
             caught_up = self.fill_segment(&mut session, &mut successors).await?;
@@ -134,7 +136,8 @@ impl Member {
         self.wait_for_flush(session, successors, lsn).await
     }
 
-    /// Returns the successors that have flushed this position, or none if all have stopped.
+    /// Waits until a successor has flushed `lsn`, and returns all successors that have flushed it. Returns an empty
+    /// list if all successors have stopped.
     async fn wait_for_flush(
         &self,
         session: &mut PgConnection,
@@ -198,7 +201,8 @@ impl Successors {
     }
 }
 
-/// Lists the WAL senders. Those of clones are included, but their name has a space and so matches no member.
+/// Lists the standbys' WAL senders. The query also finds WAL senders that serve a clone. They are filtered out by the
+/// space in their name, which no member's name has.
 async fn senders(session: &mut PgConnection) -> Result<Vec<Sender>, Error> {
     let mut senders: Vec<Sender> = sqlx::query_as(SENDERS).bind(REPLICATOR).fetch_all(session).await?;
     senders.retain(|(name, ..)| !name.contains(' '));

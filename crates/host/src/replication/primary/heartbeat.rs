@@ -1,6 +1,7 @@
 //! Writes a small WAL record on the primary for each renewal of its lease, and watches the standbys flush it.
 //!
-//! That renews the lease without the registry, shows which standbys are stalled, and confirms a new quorum.
+//! The standbys' acknowledgements renew the lease, even if the registry is down. They also show which standbys are
+//! stalled, and confirm a new quorum.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -23,7 +24,7 @@ use crate::replication::timeline::Segment;
 use crate::replication::topology::{Quorum, Topology};
 use crate::{guard, members};
 
-/// While an acknowledgement is awaited, the pause between polls grows with the wait.
+/// The shortest pause between polls. The longer an acknowledgement is outstanding, the longer the pause becomes.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(100);
 const BEATS_KEPT: usize = 64;
@@ -41,7 +42,7 @@ const SENDERS: &str = "SELECT application_name, state = 'streaming', sync_priori
 
 pub(super) struct Heartbeat {
     member: Arc<Member>,
-    /// The quorum whose settings and lease are in effect.
+    /// The revision of the quorum whose settings and lease are in effect.
     applied: watch::Receiver<Option<u64>>,
     last_beat: watch::Sender<Instant>,
     /// Oldest first.
@@ -52,21 +53,22 @@ pub(super) struct Heartbeat {
     /// The quorum is confirmed once its standbys have flushed that LSN.
     barrier: Option<(u64, u64)>,
     confirmed: Option<u64>,
-    /// What the promotion or the quorum waits for, since when, and whether that was logged.
+    /// Set while the promotion or the quorum's confirmation is waiting. Holds the reason for the wait, its start time,
+    /// and whether it has been logged.
     waiting: Option<(&'static str, Instant, bool)>,
 }
 
 struct Beat {
-    /// On the lease's clock, before the record was written.
+    /// The time just before the record was written, measured on the lease's clock.
     began: Duration,
     committed: Instant,
     lsn: u64,
 }
 
-/// What is known of one standby.
+/// The replication progress of one standby.
 struct Progress {
     is_streaming: bool,
-    /// When it last streamed, or when this primary began to expect it.
+    /// When the standby last streamed. If it has not streamed yet, this is when the primary began to track it.
     streamed_at: Instant,
     flushed: u64,
     replayed: u64,
@@ -122,7 +124,7 @@ impl Heartbeat {
                 let is_waiting = self.poll(&mut session).await?;
                 let next = match is_waiting {
                     true => Instant::now() + (began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX),
-                    // Poll often: change streams send only the WAL that a poll has shown the quorum to have flushed.
+                    // Poll often. Change streams send WAL only after a poll shows that the quorum has flushed it.
                     false if self.member.host.tuning().has_streams() => Instant::now() + POLL_MAX,
                     false => began + period,
                 };
@@ -183,7 +185,7 @@ impl Heartbeat {
         }
 
         let acknowledged = self.acknowledged(&quorum);
-        // Update this before confirming a quorum, because the registry relies on the new quorum from then on.
+        // Update `safe_lsn` before confirming a quorum. After the confirmation, the registry relies on the new quorum.
         self.member.host.streams().safe_lsn.send_replace(acknowledged);
         let renewal = self.beats.iter().rev().find(|beat| beat.lsn <= acknowledged);
         if let Some(beat) = renewal.filter(|_| !quorum.standbys.is_empty()) {
@@ -193,8 +195,8 @@ impl Heartbeat {
         let is_in_use = senders.iter().all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
         let has_overrides = self.member.has_overrides();
         match self.barrier {
-            // The quorum's setting is not in effect, so some commits may not have waited. Confirm it again with a new
-            // barrier, which comes after those commits.
+            // The quorum's setting is not in effect, so some commits may not have waited for standbys. Confirm the
+            // quorum again with a new barrier, which comes after those commits.
             Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
                 (self.barrier, self.confirmed) = (None, None);
             }
@@ -211,7 +213,7 @@ impl Heartbeat {
         let is_promoting = !self.member.store.get().topology.is_primary_here();
         let is_confirmed = self.confirmed == Some(quorum.revision);
         let waits = [
-            (has_overrides, "the reset of what ALTER SYSTEM has overridden"),
+            (has_overrides, "the ALTER SYSTEM overrides to be reset"),
             (!is_applied, "the quorum's settings and lease to be applied"),
             (!is_loaded, NOT_LOADED),
             (!is_confirmed && !is_in_use, "every WAL sender to use the quorum"),
@@ -250,7 +252,7 @@ impl Heartbeat {
         }
     }
 
-    /// The position that enough of the quorum have flushed. An empty quorum acknowledges everything.
+    /// The highest position that `quorum.acks` standbys have flushed. An empty quorum acknowledges everything.
     fn acknowledged(&self, quorum: &Quorum) -> u64 {
         let flushed = |name| self.standbys.get(name).map_or(0, |progress| progress.flushed);
         let mut positions: Vec<u64> = quorum.standbys.iter().map(flushed).collect();

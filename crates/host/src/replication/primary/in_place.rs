@@ -1,4 +1,4 @@
-//! Keeps leading the group while PostgreSQL restarts as the primary.
+//! Restarts the primary's PostgreSQL in place, without a failover.
 //!
 //! The member goes on reporting itself as the primary, so the registry renews its lease and begins no election.
 

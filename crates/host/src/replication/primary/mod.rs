@@ -37,7 +37,8 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the checkpoint after a promotion waits for tenants to be admitted. Run earlier, it would delay them.
+/// After a promotion, the checkpoint is postponed until tenants are admitted, for at most this long. An earlier
+/// checkpoint would delay their admission.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -76,7 +77,8 @@ impl Member {
             self.report_stopped().await;
         }
         self.edit_report(|report| report.promotion_failed = true);
-        // The registry now begins an election. If this is the only member, it must run as a standby to be elected.
+        // The registry now begins an election. If this is the only member, PostgreSQL must run as a standby, or it
+        // cannot be elected.
         if !self.host.postmaster().exists() {
             let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
@@ -111,7 +113,8 @@ impl Member {
             sleep(FAST_POLL).await;
         }
         info!(epoch = topology.epoch, "promoted PostgreSQL");
-        // Drop the slots before any standby can copy them. A failure is retried before tenants are admitted.
+        // After a forced failover, drop the streams' slots before any standby can copy them. If this fails, it is
+        // retried before tenants are admitted.
         self.note("streams", self.drop_slots_if_forced().await);
         failpoint::at("promote", false, Failpoint::After).await;
         Ok(())
@@ -161,7 +164,7 @@ impl Member {
             } else if !is_replaceable {
                 needed_since = Instant::now();
             } else if needed_since.max(*last_beat.borrow()).elapsed() > HEARTBEAT_TIMEOUT {
-                return "it commits nothing: it is frozen or hung, or its disk has stalled";
+                return "it commits nothing, so it is frozen or hung, or its disk has stalled";
             }
             sleep(WATCH_PERIOD).await;
         }
@@ -220,7 +223,8 @@ impl Member {
         let names = settings.synchronous_standby_names.clone();
         self.host.config_files().set_member_settings(settings).await?;
         if !names.is_empty() && !commits_wait {
-            // Commits begin to wait when the checkpointer reloads, which it does at the latest between checkpoints.
+            // Commits wait for standbys only once the checkpointer has reloaded the settings. It always handles a
+            // pending reload between checkpoints, so run a checkpoint.
             let mut session = self.host.server().control("postgres").await?;
             let show = sqlx::query_scalar::<_, String>("SHOW synchronous_standby_names");
             if show.fetch_one(&mut session).await? != names {
@@ -288,7 +292,7 @@ impl Member {
         .await;
     }
 
-    /// Checkpoints on the new timeline. Until then, `pg_rewind` sees this server as still on its former timeline.
+    /// Runs a checkpoint on the new timeline. Until then, `pg_rewind` sees this server as still on its former timeline.
     async fn checkpoint_after_promotion(&self) {
         let _ = timeout(CHECKPOINT_DELAY, self.host.wait_until_primary()).await;
         self.persist("checkpoint", async || {
@@ -322,7 +326,8 @@ impl Member {
             if is_current(&self.store.get()) {
                 self.drain_streams(streams).await;
                 info!("shutting down for a switchover");
-                // Stop archiving, or the shutdown would wait for the store. The next primary archives the last segment.
+                // Stop archiving, or the shutdown would wait for the backup store. The next primary archives the last
+                // segment.
                 pitr::stop_archiving(&self.host);
                 return self.persist("stop", async || self.host.postmaster().begin_shutdown()).await;
             }

@@ -11,11 +11,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use crate::replication::member::Member;
 use crate::replication::timeline::SEGMENT_BYTES;
 
-/// Only the beginning of a line matters, and a record's description can be very long.
+/// The most that is read of a `pg_waldump` line at once. A line can be very long, but only its beginning matters.
 const LINE_BYTES_MAX: u64 = 4096;
 
 impl Member {
-    /// The commits from `from` to `end` in this member's WAL. `None` if `pg_waldump` cannot read all of it.
+    /// Counts the commits between `from` and `end` in this member's WAL. Returns `None` if `pg_waldump` cannot read
+    /// the entire range.
     pub(super) async fn count_commits(&self, timeline: u32, from: u64, end: u64) -> Option<u64> {
         let mut command = self.host.installation().command("pg_waldump");
         command.arg("--path").arg(self.host.settings().data_dir.join("pg_wal"));
@@ -55,7 +56,8 @@ impl Member {
 #[derive(Default)]
 struct CommitCounter {
     commits: u64,
-    /// Open transactions that have written a heartbeat's message, and those that have written anything else.
+    /// The open transactions that have written a heartbeat message. `writers` has the open transactions that have
+    /// written any other record.
     heartbeats: HashSet<u32>,
     writers: HashSet<u32>,
 }
@@ -80,6 +82,7 @@ impl CommitCounter {
     }
 }
 
+/// Parses a line of `pg_waldump`'s output, such as:
 /// "rmgr: Heap len (rec/tot): 59/ 59, tx: 726, lsn: 0/0302CBA0, prev 0/0302CB78, desc: INSERT …"
 fn parse(line: &str) -> Option<(&str, u32, u64, &str)> {
     let (head, description) = line.strip_prefix("rmgr: ")?.split_once(", desc: ")?;
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_commits_after_the_fork_count_except_heartbeats() {
+    fn only_non_heartbeat_commits_after_the_fork_are_counted() {
         let beat = ("LogicalMessage", "MESSAGE transactional, prefix \"reeve\"; payload (0 bytes): ");
         let foreign = ("LogicalMessage", "MESSAGE transactional, prefix \"shop\"; payload (0 bytes): ");
         let insert = ("Heap", "INSERT off 1 flags 0x00, blkref #0: rel 1663/5/16392 blk 0");

@@ -1,4 +1,4 @@
-//! Decides how a member gets onto its leader's timeline: as it is, by a rewind, or by a new clone.
+//! Decides how a member gets onto its leader's timeline: by simply streaming, by a rewind, or by a new clone.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,7 +24,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A rewound standby is cloned again if it is not yet consistent and makes no progress for this long.
 const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// A standby whose start makes no progress for this long is rewound without knowing where its WAL ends.
+/// If a standby's start makes no progress for this long, the agent stops waiting to learn where the standby's WAL
+/// ends, and rewinds the standby anyway.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Member {
@@ -44,7 +45,8 @@ impl Member {
     async fn follow_step(&self) -> Result<(), Error> {
         let saved = self.store.get();
         let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
-        // Do not repeat a clone of a damaged primary: it would fail, and keep this healthy copy from streaming.
+        // Do not try again to clone a damaged primary. The clone would fail, and meanwhile this healthy standby could
+        // not stream.
         let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
         let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
         let why = if !self.host.installation().has_data() {
@@ -111,7 +113,7 @@ impl Member {
             return Ok(Some("it may have WAL of a promotion that was abandoned"));
         }
         if own != theirs && own.timeline() >= theirs.timeline() {
-            return Ok(Some("it and the primary have used the same timeline number"));
+            return Ok(Some("its timeline number conflicts with the primary's history"));
         }
         if fork.is_none() {
             let epoch = saved.topology.epoch;
@@ -125,7 +127,8 @@ impl Member {
             Ok::<(), Error>(())
         })
         .await?;
-        // A rewind copies pages from the primary, and deletes the files that the primary has lost.
+        // A rewind could spread the primary's damage: it copies pages from the primary, and deletes the files that
+        // the primary has lost.
         self.check_may_replace(saved.data, "a rewind")?;
         let rewound = self.rewind_from(&session.upstream).await;
         let failed = rewound.inspect_err(|error| warn!(%error, "the rewind failed"));
@@ -224,7 +227,7 @@ impl Member {
         }
     }
 
-    /// Returns only if this standby can never catch up, with the reason.
+    /// Waits until it is clear that this standby can never catch up, and returns the reason.
     async fn wait_until_stranded(&self, observed: watch::Receiver<Observed>) -> &'static str {
         let mut activity = Activity::begin();
         loop {
@@ -253,7 +256,7 @@ impl Member {
                 false => Ok(()),
             };
             self.note("history", history);
-            // The standby may have caught up while the primary was being asked.
+            // Compare `needs` again, because the standby may have caught up during the query to the primary.
             if self.note("upstream", is_removed) == Some(true) && observed.borrow().needs == needs {
                 return "the primary has removed WAL that it needs";
             }

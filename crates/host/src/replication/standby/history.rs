@@ -1,4 +1,5 @@
-//! Fences a standby that has left its primary's history, for example by a manual promotion. It is then cloned again.
+//! Fences a standby that has left its primary's history, for example through a manual promotion. The standby is then
+//! cloned again.
 
 use std::time::Duration;
 
@@ -13,12 +14,12 @@ use crate::replication::timeline::History;
 
 pub(in crate::replication) const LEFT_HISTORY: &str =
     "it was promoted by hand, or has otherwise left the primary's history";
-/// Stands for an unknown point of divergence: the standby may have acknowledged any WAL.
+/// Used when the point of divergence is unknown. The standby may then have acknowledged any WAL.
 const UNKNOWN: u64 = u64::MAX;
-/// How long to wait for recovery to end. A promotion removes `standby.signal` a moment before that.
+/// How long to wait for recovery to end. A promotion removes `standby.signal` a moment before recovery ends.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay before the kill, so that the command that promoted the standby gets its response.
-/// Tenants are already refused.
+/// The delay before a promoted standby is killed. It lets the command that promoted the standby get its response.
+/// Tenants are already refused during the delay.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -35,7 +36,7 @@ impl Member {
     }
 
     /// Kills a standby that has left recovery, or may have left it since the agent last checked.
-    /// `is_suspect`: PostgreSQL has refused a function that works only on a standby.
+    /// `is_suspect` means that PostgreSQL has refused to run a function that works only on a standby.
     pub(super) async fn fence_if_promoted(&self, is_suspect: bool) -> Result<(), Error> {
         let has_signal = self.host.installation().has_standby_signal();
         if has_signal && !is_suspect {
@@ -67,7 +68,7 @@ impl Member {
         }
     }
 
-    /// Compares the timelines of a standby that does not stream with its primary's.
+    /// Compares this standby's timeline history with the primary's history. Called when the standby does not stream.
     pub(super) async fn check_history(&self, replayed: u64) -> Result<(), Error> {
         let mut session = self.connect_to_leader().await?;
         let Some(timeline) = session.facts().await?.timeline else {

@@ -1,4 +1,5 @@
-//! Restarts a standby without a TCP listener while it refuses tenants and another member is the primary.
+//! Turns a standby's TCP listener off while the standby refuses tenants and another member is the primary. Each change
+//! of the listener needs a restart.
 //!
 //! libpq tries a URL's next host when the connection is refused, but gives up when `pg_hba.conf` rejects the login. The
 //! HBA rules still enforce the fence; closing the port only makes clients move on to the next host.
@@ -15,17 +16,18 @@ use crate::replication::member::Member;
 use crate::replication::topology::Phase;
 use crate::supervisor::standby::Listener;
 
-/// How long a rejoining member keeps its listener. It normally admits tenants sooner than a restart would take.
+/// How long a rejoining member keeps its listener although it refuses tenants. A rejoin is normally faster than a
+/// restart.
 const REJOIN_TIME: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0'";
 
-/// Decides how one supervisor's PostgreSQL listens.
+/// Decides whether a supervised standby listens on the network.
 pub(super) struct Listening<'a> {
     member: &'a Member,
     since: Instant,
-    /// A restart has cancelled an operator's pause of replay, and the pause must be restored.
+    /// An operator had paused replay, and a restart cancelled the pause. Replay must be paused again.
     is_pause_due: bool,
 }
 

@@ -37,14 +37,15 @@ const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A probe's timeout is twice the duration of the previous probe, up to this limit.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
-/// The time within which the startup process looks for WAL again: more than twice `wal_retrieve_retry_interval`.
+/// The startup process looks for new WAL within this time. It is more than twice `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
-/// A replay that takes longer may be waiting for a tenant's query.
+/// If a standby without an upstream needs longer than this to finish its replay, a tenant's query may be blocking the
+/// replay.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a demoted primary waits before it starts as a standby. The delay lets the other standbys finish the
 /// election first, so that the demoted primary is elected again only if none of them can take over.
 const OLD_PRIMARY_DELAY: Duration = Duration::from_millis(1_500);
-/// The SQLSTATE of a recovery function on a server that is not in recovery.
+/// The SQLSTATE with which a recovery function fails on a server that is not in recovery.
 const NOT_IN_RECOVERY: &str = "55000";
 
 const PROBE: &str = "SELECT current_setting('primary_conninfo') AS conninfo, \
@@ -66,7 +67,7 @@ struct Probe {
     received: Option<u64>,
     replayed: u64,
     has_receiver: bool,
-    /// The startup process, if it is waiting to look for WAL again.
+    /// The pid of the startup process, if that process is waiting to look for WAL again.
     waiting: Option<i32>,
     is_paused: bool,
     /// While the standby streams, the end of the primary's WAL.
@@ -79,13 +80,13 @@ struct Probe {
 pub(super) struct Observed {
     /// The end of the standby's WAL, once it has no upstream and has replayed everything.
     pub end: Option<u64>,
-    /// The position from which the standby needs WAL, once it has replayed its own.
+    /// The position from which the standby needs WAL. Known once the standby has replayed its local WAL.
     pub needs: Option<u64>,
     pub replayed: u64,
     pub quiet: Duration,
 }
 
-/// Supervises PostgreSQL as a standby, for as long as one of its futures is polled.
+/// Supervises PostgreSQL as a standby, for as long as the future that `run` returns is polled.
 pub(super) struct Supervisor<'a> {
     member: &'a Member,
     follows: bool,
@@ -97,8 +98,8 @@ pub(super) struct Supervisor<'a> {
     replay: ReplayCheck<'a>,
     listening: Listening<'a>,
     slot_sync: SlotSync<'a>,
-    /// When the standby was first seen without a WAL receiver, when its replay position last
-    /// changed, and that position.
+    /// Set while the standby has no WAL receiver. Holds the time when this was first seen, the time when the replay
+    /// position last changed, and the replay position.
     detached: Option<(Instant, Instant, u64)>,
     end: Option<u64>,
 }
@@ -109,7 +110,7 @@ impl Member {
         self.stand_by(true).await
     }
 
-    /// Delays a demoted primary's start briefly, as long as the standbys can elect a new primary without it.
+    /// Briefly delays the start of a demoted primary, unless the election needs this member.
     pub(super) async fn yield_to_standbys(&self) {
         let Some(demoted_at) = self.memory.lock().demoted_at else {
             return;
@@ -138,7 +139,7 @@ impl Member {
         self.host.postmaster().kill().await
     }
 
-    /// Refuses a data directory that is not a copy of the group's.
+    /// Refuses a data directory that is not a copy of the group's PostgreSQL instance.
     pub(super) async fn check_system_identifier(&self, expected: &str) -> Result<(), Error> {
         let control = self.host.installation().control_file().await?;
         let found = control.system_identifier();
@@ -146,8 +147,8 @@ impl Member {
             return Ok(());
         }
         let message = format!(
-            "{} holds another PostgreSQL instance than the group's (system identifier {found}, not {expected}). \
-             The agent will not replace it: move it away, and the agent will clone the primary",
+            "{} holds a PostgreSQL instance that is not this group's (system identifier {found}, not {expected}). \
+             The agent will not replace it. Move the directory away, and the agent will clone the primary",
             self.host.settings().data_dir.display()
         );
         Err(Error::permanent("DATA_DIR", message))
@@ -161,7 +162,7 @@ fn repair_wal(data_dir: &Path) {
 }
 
 impl<'a> Supervisor<'a> {
-    /// `follows`: whether it streams from the topology's leader.
+    /// `follows` is whether the standby streams from the topology's leader.
     pub(super) fn new(member: &'a Member, follows: bool) -> Supervisor<'a> {
         Supervisor {
             member,
@@ -197,7 +198,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// `None`: PostgreSQL is stopped or starting.
+    /// Starts and probes the standby. Returns `None` while PostgreSQL is stopped or starting.
     async fn step(&mut self) -> Result<Option<Observed>, Error> {
         let (member, host) = (self.member, &self.member.host);
         let saved = member.store.get();
@@ -265,7 +266,8 @@ impl<'a> Supervisor<'a> {
             && quiet > QUERY_TIMEOUT
             && host.postmaster().has_new_programs(host.leads_standbys()).await
         {
-            // The old postmaster may be unable to load the new WAL receiver, and a promotion may be waiting for it.
+            // New PostgreSQL binaries are installed, and the old postmaster may be unable to load their WAL receiver.
+            // Restart it, because a promotion may be waiting for this standby to stream.
             host.postmaster().shut_down().await?;
         }
         let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
@@ -323,15 +325,16 @@ impl<'a> Supervisor<'a> {
         let (member, host) = (self.member, &self.member.host);
         let mut session = host.server().control("postgres").await?;
         if self.follows {
-            // A former primary's slots would keep its WAL for ever.
+            // Drop any slots left from this member's time as the primary. They would retain WAL for ever.
             slots::maintain(&mut session, &[]).await?;
             let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
-            // Ignore `max_wal_senders`. In a group that an earlier release created, the agent itself lowers it once the
-            // last change stream is gone. The primary takes the lower value at its next restart.
+            // Ignore `max_wal_senders`, because the agent itself may have lowered it. The agent does so when the last
+            // change stream is removed from a group that an earlier release created. The primary keeps the higher
+            // value until its next restart.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
-                    "{} is set to {}, but a standby needs its primary's {}, and uses that value. Set it to {2} or more",
+                    "{} is set to {}, but a standby needs its primary's value, so it uses {}. Set it to {2} or more",
                     limit.name, limit.configured, limit.needed
                 );
                 Err(Error::retry("SETTINGS", why))
@@ -341,8 +344,8 @@ impl<'a> Supervisor<'a> {
         Ok(session)
     }
 
-    /// How long no WAL has arrived. It is never an overestimate: it runs from the response that first showed this
-    /// position to the start of the latest probe.
+    /// The time since WAL last arrived. It is never an overestimate, because it is measured from the response that
+    /// first showed the current position to the start of the latest probe.
     fn quiet_time(&self, probe: &Probe, probed_at: Instant) -> Duration {
         let key = (probe.received, self.member.host.postmaster().starts());
         let received = &mut self.member.memory.lock().received;
@@ -368,7 +371,7 @@ impl<'a> Supervisor<'a> {
         let is_complete = match probe.received {
             Some(received) if received <= replayed => true,
             // More was received than replayed. Either the rest is an incomplete record, or the startup process has not
-            // seen it yet. The process has seen it if it is asleep after its retry interval has passed.
+            // seen the rest yet. If the process is asleep after its retry interval has passed, it has seen everything.
             // A starved or frozen process does not count as asleep.
             Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),

@@ -1,6 +1,6 @@
 //! Rebuilds the data directory from the primary, with `pg_basebackup` or `pg_rewind`.
 //!
-//! The directory is marked incomplete first, so that it is not started if the agent dies midway.
+//! The directory is marked incomplete first, so that PostgreSQL is not started on it if the agent dies midway.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -27,16 +27,17 @@ const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
 /// The tools' `application_name`. It is not a valid member name, so the primary does not mistake them for a standby.
 const APPLICATION: &str = "reeve rebuild";
-/// `pg_basebackup` ends with this if it has read a damaged page.
+/// `pg_basebackup` fails with this message if it has read a damaged page.
 const CHECKSUM_ERROR: &str = "checksum error occurred";
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
-/// The command-line argument that identifies a tool's processes as working on this member's data. Dropping a `Target`
-/// kills those processes, including the WAL receiver that `pg_basebackup` forks.
+/// The command-line argument that names a tool's target directory. It also serves to find the tool's processes.
+/// Dropping a `Target` kills those processes, including the WAL receiver that `pg_basebackup` forks.
 struct Target(OsString);
 
 impl Member {
-    /// Refuses to replace data that may be the only healthy copy of a database that is damaged on the primary.
+    /// Refuses to replace this member's data while a database is damaged on the primary. This member may have the only
+    /// healthy copy.
     pub(super) fn check_may_replace(&self, data: Data, needed: &str) -> Result<(), Error> {
         if !self.topology().keep_data || !self.has_readable(data) {
             return Ok(());
@@ -51,7 +52,7 @@ impl Member {
         self.host.installation().has_data() && matches!(data, Data::Intact | Data::Diverged(_))
     }
 
-    /// Replaces the data directory with a new clone. `is_requested`: an operator asked for it.
+    /// Replaces the data directory with a new clone. `is_requested` means that an operator asked for the clone.
     pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
         let (work, data_dir) =
             (self.host.installation().work_folder(), self.host.installation().real_data_dir());
@@ -112,7 +113,8 @@ impl Member {
 
     pub(super) async fn rewind_from(&self, upstream: &Upstream) -> Result<(), Error> {
         info!(from = upstream.name, "rewinding");
-        // After a restartpoint, a shutdown records the true end of the WAL in pg_control, where pg_rewind reads it.
+        // Force a restartpoint, so that the shutdown records the true end of the WAL in pg_control. pg_rewind reads
+        // it from there.
         if let Ok(mut session) = self.host.server().control("postgres").await {
             checkpoint(&mut session).await?;
         }
@@ -138,7 +140,7 @@ impl Member {
         Ok(())
     }
 
-    /// Whether the files are those of a clone or a rewind that PostgreSQL has not started from yet.
+    /// Whether the files show that a clone or rewind took place, and that PostgreSQL has not started since.
     pub(in crate::replication) fn shows_rebuild(&self) -> bool {
         self.host.installation().logs_aside().exists()
             || self.host.settings().data_dir.join("backup_label").exists()
@@ -173,7 +175,7 @@ impl Member {
         }
         let copy = self.agent_dir.join(REJECTED_AUTO_CONF);
         write_durably(&copy, &settings)?;
-        warn!(copy = %copy.display(), "PostgreSQL does not start with its {AUTO_CONF}, so the new one is empty");
+        warn!(copy = %copy.display(), "PostgreSQL does not start with its {AUTO_CONF}, so the file is emptied");
         Ok(Vec::new())
     }
 
@@ -255,8 +257,8 @@ impl Drop for Target {
     }
 }
 
-/// The tools' connection string. Its timeouts are much longer than streaming's,
-/// since a broken connection restarts the copy.
+/// The tools' connection string. Its timeouts are much longer than for streaming, because the copy must start again
+/// from the beginning if the connection breaks.
 fn conninfo(upstream: &Upstream) -> String {
     let options = SessionSettings::peer().text().replace('\\', r"\\");
     let address = upstream.conninfo(APPLICATION);

@@ -1,7 +1,8 @@
 //! Checks that a standby replays its WAL.
 //!
-//! While the standby follows a primary, an operator's deliberate pause or delay is left in place, and the standby is
-//! only fenced. Once it has no upstream, an election or a rejoin is waiting for its replay, so any obstacle is removed.
+//! An operator may pause or delay replay on purpose. While the standby follows a primary, the agent leaves the pause
+//! or delay in place, and only fences the standby. Once the standby has no upstream, an election or a rejoin is
+//! waiting for the replay to finish. The agent then removes anything that blocks the replay.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ enum ReplayState {
     Suspended,
 }
 
-/// Watches one standby's replay. Dropping it withdraws what it has reported.
+/// Watches one standby's replay. Dropping the check clears the fault and the error that it has reported.
 pub(super) struct ReplayCheck<'a> {
     member: &'a Member,
     checked: Instant,
@@ -88,16 +89,16 @@ impl<'a> ReplayCheck<'a> {
         }
     }
 
-    /// Call after each probe. `is_configured`: PostgreSQL uses the `primary_conninfo` that the agent wrote.
+    /// Call after each probe. `is_configured` means that PostgreSQL uses the `primary_conninfo` that the agent wrote.
     pub(super) async fn run(&mut self, session: &mut PgConnection, follows: bool, is_configured: bool) {
         let since_last = self.checked.elapsed();
-        // A server that was down meanwhile has had no time to reload.
+        // After a long gap between checks, the server may have been down. Give it time to reload.
         if is_configured || since_last > PASSING {
             self.configured = Instant::now();
         }
         if since_last >= PERIOD {
             self.checked = Instant::now();
-            // The next probe reports a server that does not answer.
+            // Ignore a timeout. If the server does not answer, the next probe reports that.
             if let Ok(checked) = timeout(TIMEOUT, self.check(session, follows)).await {
                 self.member.note(CHECK, checked);
             }
@@ -137,7 +138,7 @@ impl<'a> ReplayCheck<'a> {
             }
             _ => return Ok(()),
         };
-        warn!(?state, "a change of primary waits for this standby's replay; ending what holds it up");
+        warn!(?state, "a change of primary waits for this standby's replay; unblocking the replay");
         execute(session, repair).await
     }
 }
@@ -153,7 +154,7 @@ fn fault(obstacle: ReplayState) -> Option<&'static str> {
     match obstacle {
         ReplayState::Paused => Some("its replay is paused; run SELECT pg_wal_replay_resume() on it"),
         ReplayState::Delayed => {
-            Some("recovery_min_apply_delay delays its replay; run ALTER SYSTEM RESET for it")
+            Some("recovery_min_apply_delay delays its replay; reset the setting with ALTER SYSTEM RESET")
         }
         ReplayState::Suspended => Some("its startup process is suspended, so the agent restarts PostgreSQL"),
         ReplayState::Working => {

@@ -1,8 +1,8 @@
-//! Has a standby of PostgreSQL 17 or later copy the change streams' slots, so that they survive a failover.
+//! Copies the change streams' slots to a standby, so that they survive a failover. Needs PostgreSQL 17 or later.
 //!
 //! PostgreSQL's slot sync worker does the copying. A copy is never ahead of its original, so it has missed no change.
-//! `synchronized_standby_slots` stays empty: it waits for every listed standby, and streams already send only what the
-//! quorum has flushed.
+//! `synchronized_standby_slots` stays empty, because it would make streams wait for every listed standby. The setting
+//! is not needed: streams already send only changes that the quorum has flushed.
 
 use std::time::Duration;
 
@@ -20,18 +20,19 @@ const PERIOD: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the settings allow slot sync, the names of the usable copies, whether any copy is still temporary,
-/// and the worker's pid. `hot_standby_feedback` at its default counts as on, since the agent then turns it on.
+/// and the worker's pid. If `hot_standby_feedback` has its default value, it counts as on, because the agent will turn
+/// it on.
 const STATE: &str = "SELECT current_setting('wal_level') = 'logical' AND EXISTS (SELECT FROM pg_settings \
         WHERE name = 'hot_standby_feedback' AND (setting = 'on' OR source = 'default')), \
     coalesce(array_agg(slot_name::text) FILTER (WHERE NOT temporary AND invalidation_reason IS NULL), '{}'), \
     coalesce(bool_or(temporary), false), \
     (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'slotsync worker') \
     FROM pg_replication_slots WHERE synced AND starts_with(slot_name, $1)";
-/// Drops stream slots that are not copies. The worker fails if one has the same name as a slot on the primary.
+/// Drops stream slots that are not copies. The worker fails if such a slot has the same name as a slot on the primary.
 const DROP_OWN: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
     WHERE starts_with(slot_name, $1) AND NOT synced AND NOT temporary";
 
-/// Watches one standby's copies, and reports them.
+/// Watches the slot copies on one standby, and reports them to the registry.
 pub(super) struct SlotSync<'a> {
     member: &'a Member,
     checked_at: Option<Instant>,
@@ -40,15 +41,15 @@ pub(super) struct SlotSync<'a> {
 impl Member {
     /// Whether to run the slot sync worker while following a primary.
     ///
-    /// It stays off if its requirements are unmet, since PostgreSQL would log an error for each connection. It also
-    /// stays off during a promotion: the candidate may have slots that a forced failover invalidated.
+    /// The worker stays off if its requirements are unmet, since PostgreSQL would log an error for each connection. It
+    /// also stays off during a promotion, because it could copy slots that a forced failover has invalidated.
     pub(in crate::replication) fn syncs_slots(&self) -> bool {
         let is_blocked = self.memory.lock().cannot_sync_slots;
         !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()
     }
 
     /// Whether there are streams or leftover copies.
-    /// Only the worker can drop a copy, so it runs until the last is gone.
+    /// Only the worker can drop a copy, so the worker must run until the last copy is gone.
     fn has_slots_to_sync(&self) -> bool {
         (self.host.tuning().has_streams() || !self.stream_slots_on_disk().is_empty())
             && self.host.installation().data_version() >= FAILOVER_SLOTS_SINCE
@@ -60,7 +61,7 @@ impl<'a> SlotSync<'a> {
         SlotSync { member, checked_at: None }
     }
 
-    /// Call after each probe. `follows`: whether the standby has an upstream.
+    /// Call after each probe. `follows` is whether the standby has an upstream.
     pub(super) async fn run(&mut self, session: &mut PgConnection, follows: bool) {
         if self.checked_at.is_some_and(|at| at.elapsed() < PERIOD) {
             return;
@@ -84,12 +85,14 @@ impl<'a> SlotSync<'a> {
             sqlx::query_as(STATE).bind(PREFIX).fetch_one(&mut *session).await?;
         self.member.memory.lock().cannot_sync_slots = !can_sync;
         match worker {
-            // End the worker: while it waits for a frozen primary it reloads no setting, and would delay a promotion.
+            // Terminate the worker. If it is waiting for a frozen primary, it does not reload its settings, and it
+            // would delay a promotion.
             Some(pid) if !follows => {
                 let end = sqlx::query("SELECT pg_terminate_backend($1)").bind(pid);
                 end.execute(session).await?;
             }
-            // Wake the worker, which otherwise sleeps for up to 30 s while a copy is temporary. It may have exited.
+            // Wake the worker, which otherwise sleeps for up to 30 s while a copy is temporary. Ignore a failure,
+            // because the worker may have exited.
             Some(pid) if has_temporary => {
                 let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, Signal::HUP));
             }

@@ -15,7 +15,8 @@ use crate::replication::topology::Topology;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A checkpoint's timeline and the first eight digits of a segment's name are both timeline numbers.
+/// The third column is the name of the current WAL segment, whose first eight digits are the current timeline. The
+/// fourth column is the timeline of the last checkpoint.
 const FACTS: &str = "SELECT (SELECT system_identifier::text FROM pg_control_system()), \
     current_setting('server_version_num')::int / 10000, \
     CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_lsn()) END, \
@@ -27,7 +28,7 @@ pub(in crate::replication) struct Upstream {
     pub name: String,
     host: String,
     port: u16,
-    /// Holds the certificates.
+    /// The folder with the TLS certificates for the connection.
     folder: PathBuf,
 }
 
@@ -35,9 +36,9 @@ pub(in crate::replication) struct Upstream {
 pub(super) struct Facts {
     pub system_identifier: String,
     pub major_version: i32,
-    /// `None` until it is promoted.
+    /// `None` until the server has been promoted.
     pub timeline: Option<u32>,
-    /// Whether it has made a checkpoint on that timeline, which `pg_rewind` needs.
+    /// Whether the primary has made a checkpoint on its current timeline. `pg_rewind` needs such a checkpoint.
     pub has_checkpoint: bool,
 }
 
@@ -94,7 +95,7 @@ impl Upstream {
         Ok(Session { upstream: self, connection })
     }
 
-    /// Runs one query. Its errors hold no tenant's data, so they are passed on in full.
+    /// Runs one query. The errors of these queries contain no tenant data, so they are returned in full.
     async fn ask<T>(&self, call: impl Future<Output = sqlx::Result<T>>) -> Result<T, Error> {
         let why = match tokio::time::timeout(TIMEOUT, call).await {
             Ok(Ok(answer)) => return Ok(answer),

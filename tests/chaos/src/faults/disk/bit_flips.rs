@@ -1,7 +1,7 @@
 //! Flips a bit in the files of a stopped node.
 //!
-//! The node either starts and catches up from the others, or names the damaged file and stays down until `rejoin`
-//! brings it back as a new node.
+//! Two outcomes are acceptable. The node may start and catch up from the other nodes. Or it may exit with an error
+//! that names the damaged file, and `rejoin` then brings it back as a new node.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -22,12 +22,13 @@ use crate::mixed_version::{NEW, RELEASE};
 /// The node that bootstrapped the cluster. It is never damaged, because `join` would not recognize its folder.
 const FOUNDER: u64 = 1;
 
-/// Returns false if no spare node is left, since a damaged node may need a new id.
+/// Damages one node. Does nothing and returns false if no spare node is left, because the damaged node may need a
+/// spare's id to rejoin.
 pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);
     }
-    // Wait until all nodes vote, so that any one of them may fail.
+    // Wait until all nodes are voters, so that the cluster survives the loss of any one node.
     world.fleet.wait_whole().await?;
     let others = world.others(FOUNDER);
     let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
@@ -94,9 +95,9 @@ pub fn flip(path: &Path, at: usize, bit: usize) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ 1 << bit], at as u64)?)
 }
 
-/// Brings a damaged node back under a new id, and returns that id. The fleet assigns folders by planned id, so the
-/// node's folder is first copied to that of the next spare. `join` must refuse this used folder, and `rejoin` must
-/// accept it.
+/// Brings a damaged node back under a new id, and returns that id. The fleet names each node's folder after the node's
+/// id, so the damaged folder is first copied to the path for the next spare id. `join` must refuse this folder,
+/// because it was used before. `rejoin` must accept it.
 async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     let fleet = &mut world.fleet;
     let dir = fleet.dir().to_owned();

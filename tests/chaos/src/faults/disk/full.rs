@@ -10,9 +10,10 @@ use reeve_local::Node;
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// Big enough for what a test writes.
+/// The size of a node's disk. It is large enough for the data that a test writes.
 const NODE_MEGABYTES: u32 = 48;
-/// Free space below the disk's reserve (an eighth of its size), but enough to keep writing for a while.
+/// The free space on a nearly full disk. It is less than the node's reserve, which is an eighth of the disk, but lets
+/// the node keep writing for a while.
 pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
 
@@ -39,7 +40,7 @@ impl SmallDisk {
         move_below(node, |at| SmallDisk::mount(at, NODE_MEGABYTES))
     }
 
-    /// Moves any unused folder to its own small disk.
+    /// Moves a folder to its own small disk. The folder must not be in use.
     pub fn at(dir: &Path, megabytes: u32) -> Result<SmallDisk> {
         move_folder(dir, |at| SmallDisk::mount(at, megabytes))
     }
@@ -85,7 +86,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Moves a stopped node's data onto the disk that `make` mounts at its folder.
+/// Moves a stopped node's data onto a new disk. `make` mounts that disk at the node's data folder.
 pub(crate) fn move_below<D>(node: &Node, make: impl FnOnce(PathBuf) -> Result<D>) -> Result<D> {
     ensure!(!node.is_running(), "node {} must be stopped first", node.id());
     move_folder(node.data_dir(), make)

@@ -1,5 +1,5 @@
-//! Gives a node its own ext4 file system and aborts it. The file system turns read-only while files are open, as
-//! after a device error.
+//! Simulates a device error. A node gets its own ext4 file system, which is then remounted with `abort`. That makes
+//! the file system read-only while files are still open.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,7 +11,7 @@ use super::full::{self, run};
 
 const SIZE: u64 = 96 << 20;
 
-/// A loop-mounted file system at a node's data folder, until this value is dropped.
+/// A file system on a loop device. It stays mounted at a node's data folder until this value is dropped.
 pub struct LoopDisk {
     at: PathBuf,
     image: PathBuf,
@@ -49,7 +49,7 @@ impl LoopDisk {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.at))
     }
 
-    /// Checks the file system and mounts it again, as an operator would once it is no longer in use.
+    /// Checks the file system and mounts it again, as an operator would. The file system must not be in use.
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.at))?;
         let checked = Command::new("e2fsck").args(["-y", "-f"]).arg(&self.image).output()?;

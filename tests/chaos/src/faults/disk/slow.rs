@@ -1,4 +1,4 @@
-//! Makes every flush slow: those of all nodes, agents and PostgreSQL servers of a fleet.
+//! Slows down every flush in a fleet's nodes, agents and PostgreSQL servers.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -32,7 +32,7 @@ impl SlowDisks {
         Ok(disks)
     }
 
-    /// Preloads the library in a fleet. Flushes are not delayed until [`SlowDisks::set_slow`].
+    /// Preloads the library in a fleet. Flushes are not delayed until [`SlowDisks::set_slow`] is called.
     pub fn install(&self, builder: Builder) -> Builder {
         let library = self.library().display().to_string();
         builder.node_env("LD_PRELOAD", &library).agent_env("LD_PRELOAD", &library)

@@ -1,7 +1,7 @@
 //! Runs one PostgreSQL instance on this machine: its process, files, replication, WAL archive and log.
 //!
-//! A [`Host`] holds the instance's parts, and a `reeve_database::Server` for SQL. `replication`, `pitr`, `admission`,
-//! `reconfigure` and the checks are built on it.
+//! A [`Host`] holds the components that manage the instance, and a `reeve_database::Server` for running SQL. The
+//! modules `replication`, `pitr`, `admission` and `reconfigure`, and the checks, are built on `Host`.
 
 pub mod admission;
 pub mod audit_log;

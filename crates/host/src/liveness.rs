@@ -1,11 +1,11 @@
 //! Decides from consecutive health checks whether the instance counts as up.
 //!
 //! ```text
-//! answers ─► up      refuses or is absent ─► down at once      silent ─► as before, SILENT_MAX times; then down
+//! answers ─► up      refuses or is absent ─► down at once      no answer ─► down after SILENT_MAX checks in a row
 //! ```
 //!
-//! A server that is briefly busy or has no free connection does not count as down: that would stop placement on it and
-//! page an operator.
+//! A server that is briefly busy or has no free connection does not count as down. Reporting it as down would page an
+//! operator, and no new tenant would be placed on it.
 
 use reeve_database::Error;
 
@@ -29,7 +29,7 @@ pub enum CheckResult {
 impl CheckResult {
     /// Classifies a failed check.
     pub fn failed(error: &Error) -> CheckResult {
-        // No free connection, memory or disk space; or a statement timeout.
+        // Class 53 means no free connection, memory or disk space. 57014 is a statement timeout.
         let is_busy = error.code().starts_with("53") || error.code() == "57014";
         match is_busy {
             true => CheckResult::Silent,

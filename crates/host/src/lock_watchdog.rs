@@ -1,14 +1,16 @@
 //! Terminates tenant sessions that lock a system catalog.
 //!
-//! Some statements lock their table before checking privileges (`CREATE RULE … ON pg_authid`). While one waits behind a
-//! reader, or for a client that does not read its error, all other sessions queue behind it. So any login can block all
-//! logins to the instance, including the agent's.
+//! Some statements lock their table before they check privileges, such as `CREATE RULE … ON pg_authid`. Such a
+//! statement may have to wait for a reader of the table, or for a client that does not read the error message.
+//! Meanwhile, all other sessions that need the table queue behind the statement. So any tenant can block all logins to
+//! the instance, including the agent's.
 //!
 //! ```text
 //! a process title shows a lock wait ─┬► a reserved session finds who holds catalog locks ────┬─► terminate
 //!                                    └► no answer, and logins blocked ─► guess from titles ──┘
 //! ```
-//! If the same role runs the same command again, its session is terminated as soon as its process title shows that.
+//! If the same role runs the same command again, the watchdog terminates the session as soon as the command appears in
+//! its process title.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -26,22 +28,24 @@ use crate::tasks::Tasks;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The poll interval after an offender was seen. It is short, because the offender can reconnect at once.
 const OFFENDER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The query also runs this often while no session waits. That way the reserved session has cached the catalogs that
-/// it needs before a tenant locks them.
+/// The `LOCKERS` query runs at this interval even while no session waits for a lock. That way the reserved session has
+/// already cached the catalogs that it needs when a tenant locks them.
 const QUERY_EVERY: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
-/// Sessions that hold or await a catalog lock that blocks writers. Nothing that a tenant may do takes one.
+/// Sessions that hold or await a catalog lock that blocks writers. No statement that a tenant is allowed to run takes
+/// such a lock.
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
-/// Commands with which an operator may lock catalogs. While a superuser runs one, no tenant is suspected.
+/// Commands with which an operator may lock catalogs. While a superuser runs such a command, the watchdog does not
+/// guess that a tenant holds the lock.
 const OPERATOR_COMMANDS: [&str; 5] = ["LOCK TABLE", "VACUUM", "CLUSTER", "REINDEX", "idle in transaction"];
 
 /// Process titles by pid.
 type ProcessTitles = BTreeMap<i32, ProcessTitle>;
 
-/// The roles and commands that PostgreSQL reported as locking a catalog, each with the last time it did.
+/// Each pair of role and command that PostgreSQL reported as locking a catalog, with the time it was last seen.
 #[derive(Default)]
 struct KnownLockers(BTreeMap<(String, String), Instant>);
 
@@ -70,7 +74,7 @@ impl LockWatchdog {
         LockWatchdog { postmaster, server, ended: AtomicU32::new(0) }
     }
 
-    /// Starts its task, which runs until the watchdog is dropped.
+    /// Starts the watchdog's task, which runs until the watchdog is dropped.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         tasks.spawn("lock watchdog", watch(Arc::downgrade(self)));
     }
@@ -80,7 +84,7 @@ impl LockWatchdog {
         self.ended.load(Ordering::Relaxed)
     }
 
-    /// Empty while PostgreSQL is down.
+    /// The process titles of the postmaster's children. Empty while PostgreSQL is down.
     async fn titles(&self) -> ProcessTitles {
         let postmaster = self.postmaster.clone();
         let read = tokio::task::spawn_blocking(move || {
@@ -161,9 +165,9 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
 
 /// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why.
 ///
-/// Sessions are ranked: those with an unusual command first, and among equals those that wait for a lock. Of the top
-/// rank, it returns the sessions whose title has not changed since the last poll. If terminating them does not help, a
-/// later poll reaches the next rank.
+/// Sessions with an unusual command rank highest. If that leaves a tie, sessions that wait for a lock rank higher. The
+/// result holds the top-ranked sessions whose title has not changed since the last poll. If terminating them does not
+/// help, a later poll picks the next rank.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_likeliest_locker_is_ended_first_and_idle_sessions_are_spared() {
+    fn the_likeliest_locker_is_terminated_first_and_idle_sessions_are_spared() {
         let mut all = vec![KEPT_OUT.to_owned(), "monitoring postgres [local] CREATE RULE waiting".to_owned()];
         all.extend(["idle", "idle in transaction", "startup waiting"].map(tenants));
         assert_eq!(ended(&all), NO_PIDS);
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guess_needs_blocked_logins_and_no_operator_command() {
+    fn no_guess_is_made_if_logins_work_or_an_operator_may_hold_the_lock() {
         let suspect = tenants("CREATE RULE waiting");
         for ours in [
             vec!["ctl_agent postgres [local] authentication"],
@@ -252,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_unusual_command_of_the_same_role_is_ended_by_its_title() {
+    fn a_known_locker_is_recognized_only_by_the_same_role_and_unusual_command() {
         let mut found = KnownLockers::default();
         for command in ["CREATE RULE waiting", "SELECT waiting", "idle"] {
             found.note(&title(&tenants(command)));

@@ -1,4 +1,5 @@
-//! Searches PostgreSQL's log for errors in Reeve's own work on a tenant, including the values that operations redact.
+//! Searches PostgreSQL's log for errors from Reeve's own work on a tenant. The errors keep the data values that are
+//! redacted from an operation's error message.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -16,9 +17,9 @@ use crate::handle::Host;
 
 const ERRORS_MAX: usize = 10;
 const CHARS_MAX: usize = 8_000;
-/// A longer line is read only up to its message.
+/// If a log line is longer than this, only the fields before its message are parsed.
 const LINE_BYTES_MAX: u64 = 16 << 20;
-/// The search opens no further file after this long, so that the answer reaches the registry in time.
+/// After this long the search opens no more files, so that its result reaches the registry in time.
 const SEARCH_FOR: Duration = Duration::from_millis(1_500);
 
 /// The tenant's latest errors, newest first.
@@ -28,12 +29,12 @@ pub async fn find(host: &Host, tenant: TenantId) -> Result<MemberErrors, Error> 
     Ok(search.await.map_err(io::Error::other)??)
 }
 
-/// `files` are newest first.
+/// Collects the tenant's latest errors. `files` must be sorted newest first.
 fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
     let (began, mut found) = (Instant::now(), MemberErrors::default());
     for path in files {
         let (first_ms, errors) = match read(path, tenant) {
-            // Retention has just deleted the file.
+            // The agent has just deleted the file to enforce the log retention limits.
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             result => result?,
         };
@@ -54,7 +55,7 @@ fn search(files: &[PathBuf], tenant: &TenantId) -> io::Result<MemberErrors> {
     Ok(found)
 }
 
-/// The time of the file's first line, and its last errors, oldest first.
+/// Returns the time of the file's first line, and the tenant's last errors in the file, oldest first.
 fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<DatabaseError>)> {
     let (mut file, mut bytes) = (BufReader::new(File::open(path)?), Vec::new());
     let (mut first_ms, mut errors) = (None, Vec::new());
@@ -84,8 +85,8 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
     Ok((first_ms, errors))
 }
 
-/// Whether the line is an unexpected error. Loading a backup always causes a few: from probing large objects, from
-/// creating Reeve's own schema, and from terminating its sessions.
+/// Whether the line is an unexpected error. Loading a backup always causes a few expected errors. They come from
+/// probing large objects, creating Reeve's own schema, and terminating the load's sessions.
 fn is_failure(line: &Line) -> bool {
     let expected = [
         "permission denied for function lo_",

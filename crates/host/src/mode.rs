@@ -6,7 +6,7 @@ pub enum Mode {
     /// Tenants read and write. Steps, checks and repairs run.
     #[default]
     Primary,
-    /// Tenants read.
+    /// Tenants can only read.
     Standby,
     /// PostgreSQL refuses all tenants.
     Closed,

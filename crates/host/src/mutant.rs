@@ -4,7 +4,7 @@
 
 /// A primary keeps running after its lease has expired.
 pub(crate) const IGNORE_LEASE: &str = "ignore_lease";
-/// A primary confirms a synchronous quorum that its commits do not wait for.
+/// A primary confirms its synchronous quorum, although its commits do not wait for that quorum.
 pub(crate) const ASYNC_COMMITS: &str = "async_commits";
 /// Certificate renewal panics.
 pub const PANIC_IN_RENEWAL: &str = "panic_in_renewal";

@@ -1,4 +1,4 @@
-//! The result of a step, with what it verified.
+//! The result of a step, and the facts that the step verified.
 
 use reeve_database::Error;
 use reeve_proto::v1::step_report;
@@ -10,11 +10,11 @@ pub enum Outcome {
     AlreadyTrue(Proof),
 }
 
-/// What was checked, done and proved, in plain words.
+/// A readable account of what a step checked, changed and verified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proof {
     pub lines: Vec<String>,
-    /// After a migration: the version and the checksum of all that is applied.
+    /// Set after a migration: the schema version, and the checksum of all applied migrations.
     pub schema: Option<(u32, String)>,
     pub result: Option<step_report::Result>,
 }

@@ -1,4 +1,5 @@
-//! Unpacks the agents' folders that releases wrote (`tests/releases`), for the tests of private file formats.
+//! Unpacks agent folders that earlier releases wrote (`tests/releases`). Tests use them to check the agent's private
+//! file formats.
 
 use std::process::Command;
 

@@ -36,9 +36,9 @@ pub struct HbaProbe {
 pub enum HbaProbeResult {
     /// The rules admit the connection, and PostgreSQL asks for a password.
     AsksForPassword,
-    /// Admitted without a password.
+    /// The rules admit the connection without a password.
     LetIn,
-    /// Rejected, with a SQLSTATE.
+    /// PostgreSQL rejects the connection with this SQLSTATE.
     Refused(String),
 }
 

@@ -22,7 +22,7 @@ use crate::mode::Mode;
 use crate::postmaster::Postmaster;
 use crate::{disk, hba};
 
-/// What `pg_hba.conf` is rendered from.
+/// The state from which the agent renders `pg_hba.conf`.
 pub struct HbaRules {
     installation: Arc<Installation>,
     members: Arc<Members>,
@@ -34,16 +34,16 @@ pub struct HbaRules {
     wanted: Mutex<Allowlists>,
     access: Mutex<SavedAccess>,
     pub(crate) mode: watch::Sender<Mode>,
-    /// Held while the file is rendered and written. Unlike `update_lock`, it is never held while waiting for
-    /// PostgreSQL.
+    /// Held while `pg_hba.conf` is rendered and written. Unlike `update_lock`, this lock is never held while the agent
+    /// waits for PostgreSQL.
     pub(crate) writer: Mutex<Writer>,
-    /// One change of the instance's files at a time.
+    /// Ensures that only one task at a time changes the instance's files.
     pub(crate) update_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 pub(crate) struct Writer {
-    /// The registry's latest answer.
+    /// The allowlists in the registry's latest answer.
     listed: Option<Allowlists>,
     /// The allowlists file is missing, though the instance may have tenants. The registry's next answer restores it.
     are_allowlists_lost: bool,
@@ -56,8 +56,8 @@ const ALLOWLISTS_FILE: &str = "doors.json";
 pub(crate) const IN_FORCE_MAX: Duration = Duration::from_secs(10);
 /// The server's current time, in microseconds.
 const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
-/// When the postmaster last loaded its configuration files. Query it in a new session: an older one shows the time
-/// of its own last reload.
+/// The time at which the postmaster last loaded its configuration files. Run this query in a new session, because an
+/// older session returns the time of its own last reload.
 const LOADED: &str = "SELECT (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8";
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -101,7 +101,7 @@ impl HbaRules {
         disk::lock(&self.writer).are_allowlists_lost
     }
 
-    /// The file that lists the tenants, if there are any.
+    /// The path of the allowlists file, or `None` if no tenant has an allowlist.
     pub(crate) fn file_with_tenants(&self) -> Option<PathBuf> {
         (!self.wanted.lock().is_empty()).then(|| self.folder.join(ALLOWLISTS_FILE))
     }
@@ -131,7 +131,7 @@ impl HbaRules {
         writer.is_save_due |= std::mem::replace(&mut self.access.lock().follows_registry, follows) != follows;
     }
 
-    /// Tenants that are refused although they have rules.
+    /// The tenants whose connections are refused even though they have an allowlist.
     pub fn blocked(&self) -> Blocked {
         self.access.lock().blocked.clone()
     }
@@ -140,13 +140,15 @@ impl HbaRules {
         self.access.lock().blocked.contains(tenant)
     }
 
-    /// Applies the registry's admission list. The allowlists in it are used only on an instance that is or last was a
-    /// standby. A primary keeps its own: the registry's may be older than a step's latest change, and may lack tenants
-    /// after a restore of the registry.
+    /// Applies the registry's admission list.
+    ///
+    /// The registry's allowlists replace the local allowlists only if the instance's latest role was standby. A
+    /// primary keeps its own allowlists, for two reasons. A step may have changed an allowlist since the registry sent
+    /// its list, and the list may lack tenants after the registry was restored from a backup.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
-        // A blocked tenant stays blocked if the answer omits it,
-        // as during its deletion or after a restore of the registry.
+        // A blocked tenant stays blocked if the registry's answer omits it. That happens while the tenant is being
+        // deleted, or after a restore of the registry.
         let is_unlisted = |id: &TenantId| !allowlists.contains_key(id) && self.allowlist_of(id).is_some();
         blocked.tenants.extend(self.blocked().tenants.into_iter().filter(is_unlisted));
         if std::mem::take(&mut writer.are_allowlists_lost) && !allowlists.is_empty() {
@@ -166,7 +168,7 @@ impl HbaRules {
         self.flush(&mut writer)
     }
 
-    /// Repeats writes of the rules that have failed.
+    /// Writes the rules again if an earlier write failed.
     pub(crate) fn retry_writes(&self) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         self.flush(&mut writer)
@@ -208,10 +210,10 @@ impl HbaRules {
             }
             (writer.is_save_due, writer.has_save_failed) = (saved.is_err(), saved.is_err());
         }
-        // A member that has not been cloned yet has no data directory, and `configure` writes the file afterwards.
+        // A member that has not been cloned yet has no data directory. `configure` writes the file after the clone.
         if writer.is_write_due && self.path().exists() {
             self.installation.owner.file(&self.path(), self.text().as_bytes())?;
-            // The signal fails if PostgreSQL is down. It then reads the file when it starts.
+            // The signal fails if PostgreSQL is down. That is harmless, because PostgreSQL reads the file at startup.
             let _ = self.postmaster.signal_reload();
         }
         writer.is_write_due = false;
@@ -245,7 +247,7 @@ impl HbaRules {
         Ok(self.installation.owner.file(&self.path(), self.text().as_bytes())?)
     }
 
-    /// A tenant's allowlist, if it has HBA rules.
+    /// A tenant's allowlist, or `None` if the tenant has no HBA rules.
     pub fn allowlist_of(&self, tenant: &TenantId) -> Option<Vec<Cidr>> {
         self.wanted.lock().get(tenant).cloned()
     }
@@ -290,16 +292,16 @@ impl HbaRules {
                 return Err(error.of("the tenant's HBA rules were removed, but that could not be verified"));
             }
             self.keep(before)?;
-            // Even if PostgreSQL cannot reload now, the file on disk is already the previous one.
+            // The file on disk holds the previous rules again, even if PostgreSQL cannot reload it now.
             return Err(error.of(match self.write_and_reload().await {
                 Ok(()) => "the previous HBA rules were restored",
-                Err(_) => "the HBA rules are unchanged, and PostgreSQL does not load pg_hba.conf",
+                Err(_) => "the HBA rules are unchanged, but PostgreSQL cannot reload pg_hba.conf",
             }));
         }
         Ok(())
     }
 
-    /// Rewrites the file with the desired rules, after a start.
+    /// Rewrites `pg_hba.conf` with the desired rules. Called when the agent starts.
     pub async fn renew(&self) -> Result<(), Error> {
         let _guard = self.update_lock.lock().await;
         self.write_and_reload().await
@@ -315,8 +317,8 @@ impl HbaRules {
         self.write_file()?;
         let checked = self.check_and_reload().await;
         let _writer = disk::lock(&self.writer);
-        // Restore the old file only if that neither brings back an earlier mode nor admits a tenant
-        // that was blocked since.
+        // Restore the old file only if the mode and the blocked tenants have not changed. Otherwise the old file
+        // could bring back an earlier mode, or admit a tenant that is now blocked.
         if checked.is_err() && access == (self.mode(), self.blocked()) {
             self.installation.owner.file(&path, &before)?;
         }
@@ -337,8 +339,8 @@ impl HbaRules {
         self.wait_until_loaded(written).await
     }
 
-    /// A reload is asynchronous. Waits until a new session shows that it happened; only then does a probe test the new
-    /// rules.
+    /// Waits until a new session shows that PostgreSQL has reloaded its files. A reload is asynchronous, so an earlier
+    /// probe could still test the old rules.
     async fn wait_until_loaded(&self, written: i64) -> Result<(), Error> {
         let poll = async {
             loop {
@@ -356,7 +358,7 @@ impl HbaRules {
         }
     }
 
-    /// A reload is asynchronous. Waits until a probe confirms that the rules are in effect.
+    /// Waits until a connection probe confirms that the tenant's new rules are in effect.
     async fn wait_until_in_force(&self, tenant: &TenantId, open: bool) -> Result<(), Error> {
         let probe = HbaProbe::at(&self.installation.settings, tenant);
         let poll = async {

@@ -9,7 +9,7 @@ use super::Installation;
 pub(crate) const AUTO_CONF: &str = "postgresql.auto.conf";
 
 impl Installation {
-    /// The values by lowercase name. Empty if the file cannot be read.
+    /// The settings in `postgresql.auto.conf`, keyed by lowercase name. Empty if the file cannot be read.
     pub(crate) fn altered_settings(&self) -> BTreeMap<String, String> {
         let bytes = fs::read(self.settings.data_dir.join(AUTO_CONF)).unwrap_or_default();
         parse(&String::from_utf8_lossy(&bytes))

@@ -1,4 +1,4 @@
-//! Finds the PostgreSQL programs that fit the data directory.
+//! Finds the PostgreSQL programs whose major version matches the data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -53,7 +53,7 @@ impl Installation {
     }
 }
 
-/// Searches where Debian's and Red Hat's packages install.
+/// Searches the directories in which the Debian and Red Hat packages install PostgreSQL.
 fn installed(usr: &Path, version: Option<&str>) -> Option<PathBuf> {
     let versions = version.map_or(VERSIONS.to_vec(), |version| vec![version]);
     let folders =

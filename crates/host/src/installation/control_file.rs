@@ -49,7 +49,7 @@ impl ControlFile {
         self.field("Database system identifier")
     }
 
-    /// Whether a standby that runs with this value cannot replay its primary's WAL.
+    /// Whether `running`, a standby's current value of the setting `name`, is too small to replay the primary's WAL.
     pub(crate) fn needs_more(&self, name: &str, running: u64) -> bool {
         SHARED_LIMITS.iter().any(|(limit, label, _)| {
             let needed = self.field(&format!("{label} setting")).parse::<u64>();
@@ -71,7 +71,8 @@ impl Installation {
         let output = command.output().await?;
         let (text, errors) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        // A read of pg_control during a write can fail the checksum. pg_controldata then only prints a warning.
+        // The checksum can fail if pg_control is read while PostgreSQL writes it. pg_controldata then prints a
+        // warning but still succeeds, so search its output too.
         if !output.status.success() || text.contains("CRC") || errors.contains("CRC") {
             let message = format!("pg_control cannot be read or fails its checksum: {}", errors.trim());
             return Err(Error::retry("CONTROL_FILE", message));

@@ -1,7 +1,9 @@
-//! Builds the psql commands with which a person works as superuser, and reads their traces in PostgreSQL's log.
+//! Builds the psql commands for a person's emergency superuser session, and recognizes such sessions in PostgreSQL's
+//! log.
 //!
-//! The person's name is in each session's `application_name`, and the reason is in a comment that is sent first. Both
-//! reach the audit log through PostgreSQL's own log, so neither the agent nor the registry has to run.
+//! The person's name is in each session's `application_name`. The person's reason is in an SQL comment that is sent
+//! first. Both reach the audit log through PostgreSQL's own log, so the session works even if the agent and the
+//! registry are down.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -31,7 +33,7 @@ pub struct Instance<'a> {
     pub run_as: Option<&'a str>,
 }
 
-/// Checks a reason, and returns it without the space around it.
+/// Checks the reason given for a superuser session, and returns it with surrounding whitespace trimmed.
 pub fn parse_reason(text: &str) -> Result<String, String> {
     let reason = text.trim();
     match reason.chars().count() {
@@ -47,7 +49,7 @@ pub fn person() -> String {
     let by_sudo = by_sudo.filter(|user| !["", "root"].contains(&user.as_str()));
     by_sudo.unwrap_or_else(|| {
         // The kernel keeps the login uid through `su` and nested uses of sudo.
-        // The highest number means that there was no login.
+        // `u32::MAX` means that the process does not belong to a login.
         let logged_in = fs::read_to_string("/proc/self/loginuid").unwrap_or_default();
         let logged_in = logged_in.trim().parse().ok().filter(|uid| *uid != u32::MAX);
         let uid = logged_in.unwrap_or_else(|| rustix::process::getuid().as_raw());
@@ -68,7 +70,7 @@ pub async fn prepare(
     let version = data_version(instance.data_dir)?;
     let program = binaries::find(instance.bin_dir, Some(&version)).await?.join("psql");
     let owner = OsUser::find(instance.run_as)?;
-    // These settings override the group's timeouts and the tenant's search path, which must not apply to a superuser.
+    // The group's timeouts and the tenant's search path must not apply to a superuser, so override them.
     let settings = SessionSettings::superuser(version.parse().unwrap_or_default()).with([
         ("log_statement", "all"),
         ("client_min_messages", "notice"),
@@ -92,7 +94,7 @@ pub async fn prepare(
             .env("PGDATABASE", database)
             .env("PGAPPNAME", application_name(person))
             .env("PGOPTIONS", settings.text())
-            // The history would keep tenants' values on disk.
+            // psql's history file would store tenants' data on disk.
             .env("PSQL_HISTORY", "/dev/null");
         command
     };
@@ -113,8 +115,8 @@ pub async fn prepare(
         .with_context(|| format!("cannot run {}", program.display()))?;
     ensure!(
         logged.status.success(),
-        "cannot open the database {database}. PostgreSQL must be running on this host, and have that database. \
-         If its tenant has moved, `reeve tenant get` shows its new group\n{}",
+        "cannot open the database {database}. PostgreSQL must be running on this host, and the database must exist. \
+         If the tenant has moved, `reeve tenant get` shows its new group\n{}",
         String::from_utf8_lossy(&logged.stderr).trim_end()
     );
     ensure!(
@@ -137,7 +139,7 @@ fn data_version(data_dir: &Path) -> anyhow::Result<String> {
 }
 
 fn application_name(person: &str) -> String {
-    // Encode few characters, so that usual names stay short and readable in pg_stat_activity.
+    // Leave common punctuation unencoded, so that typical names stay short and readable in pg_stat_activity.
     const ENCODED: &percent_encoding::AsciiSet =
         &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'@');
     let mut name = format!("{EMERGENCY_SESSION}{}", utf8_percent_encode(person, ENCODED));
@@ -145,14 +147,15 @@ fn application_name(person: &str) -> String {
     name
 }
 
-/// The person that a session's `application_name` names, if `prepare` chose it.
+/// Extracts the person's name from an `application_name` that `prepare` set. Returns `None` for any other value.
 pub(crate) fn user_in(application_name: &str) -> Option<String> {
     let encoded = application_name.strip_prefix(EMERGENCY_SESSION)?;
     let user = percent_decode_str(encoded).decode_utf8_lossy();
     (!user.is_empty()).then(|| user.into_owned())
 }
 
-/// The reason, if this query is the comment that `prepare` sends. SQL after a line break makes it an ordinary query.
+/// Extracts the reason if `query` is the SQL comment that `prepare` sends. If a line break and more SQL follow the
+/// comment, the query counts as an ordinary query and the result is `None`.
 pub(crate) fn reason_in(query: &str) -> Option<String> {
     let rest = query.strip_prefix(EMERGENCY_REASON)?;
     parse_reason(rest).ok().filter(|reason| reason == rest)

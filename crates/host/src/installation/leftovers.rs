@@ -1,7 +1,7 @@
 //! Removes files that a power cut leaves behind and that would keep PostgreSQL from starting.
 //!
-//! PostgreSQL refuses to start if a lock file is empty or damaged, or if its pid now belongs to another process of
-//! the same user.
+//! PostgreSQL refuses to start if a lock file is empty or damaged, or if the pid in the file now belongs to another
+//! process of the same user.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use super::settings::HostSettings;
 use crate::disk::{read_if_there, write_durably};
 use crate::guard::is_postgres_alive;
 
-/// This file exists while `initdb` runs in a data directory that was empty, and holds that directory's path.
+/// This file exists while `initdb` runs in a data directory that was empty. It contains the directory's path.
 const INITDB_MARKER: &str = "initdb-running";
 
-/// Removes the instance's lock files, unless one of its processes exists. A failure is only logged.
+/// Removes the instance's lock files, unless a process of the instance is still running. A failure is only logged.
 pub(crate) fn remove_stale_locks(settings: &HostSettings) {
     let socket_lock = settings.socket_dir.join(format!(".s.PGSQL.{}.lock", settings.port));
     if let Err(error) = remove_locks(&settings.data_dir, &socket_lock) {
@@ -26,7 +26,8 @@ pub(crate) fn remove_stale_locks(settings: &HostSettings) {
 
 fn remove_locks(data_dir: &Path, socket_lock: &Path) -> io::Result<()> {
     let mut locks = vec![data_dir.join("postmaster.pid")];
-    // Other instances may share the socket directory. The second line names the owner's data directory.
+    // Other instances may share the socket directory. The second line of the socket's lock file names the data
+    // directory of the instance that owns the socket.
     let real = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let is_own = |owner: &str| fs::canonicalize(owner).is_ok_and(|owner| owner == real);
     if fs::read(socket_lock)

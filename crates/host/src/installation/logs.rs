@@ -1,7 +1,7 @@
 //! PostgreSQL's log files: retention, and the reason for a failed start.
 //!
-//! The server writes JSON to `log/` in its data directory and starts a new file every hour or 10 MB. What it prints
-//! before that log is open goes to the startup log in the agent's directory.
+//! The server writes JSON to `log/` in its data directory and starts a new file every hour or 10 MB. Until the server
+//! has opened that log, its output goes to the startup log in the agent's directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -24,7 +24,8 @@ struct LogFile {
 }
 
 impl Installation {
-    /// Deletes the log files that are beyond the limits. `is_unread` takes a file's name and size.
+    /// Deletes the log files that exceed the size or age limit. `is_unread` receives a file's name and size, and the
+    /// file is kept if it returns true.
     pub(crate) fn try_prune_logs(&self, is_unread: impl Fn(&str, u64) -> bool) -> io::Result<()> {
         let settings = &self.settings;
         let LogRetention { max_size_mb, max_age_s } = settings.logs;
@@ -76,7 +77,8 @@ impl Installation {
         Ok(files)
     }
 
-    /// Where this member's log files are kept during a rebuild, which copies the primary's log folder.
+    /// The folder that holds this member's log files during a rebuild. They are moved there because the rebuild would
+    /// overwrite them with the primary's log folder.
     pub(crate) fn logs_aside(&self) -> PathBuf {
         self.work_folder().join("log")
     }
@@ -101,13 +103,14 @@ impl Installation {
         OpenOptions::new().create(true).append(true).open(path)
     }
 
-    /// Where the operator finds PostgreSQL's own messages.
+    /// A hint that tells the operator where PostgreSQL's logs are.
     pub(crate) fn log_hint(&self) -> String {
         let folder = self.settings.data_dir.join("log");
         format!("see {} and {}", self.startup_log().display(), folder.display())
     }
 
-    /// This postmaster's logged reason for exiting. Lines of other processes may hold tenants' data and are left out.
+    /// The reason that the postmaster `pid` logged for exiting. Lines from other processes are left out, because they
+    /// may hold tenants' data.
     pub(crate) fn start_failure(&self, pid: u32) -> String {
         #[derive(Deserialize)]
         struct Line {
@@ -139,7 +142,8 @@ impl Installation {
     }
 }
 
-/// Whether a name has the form of `log_filename`. The agent must not delete an operator's copies or compressed logs.
+/// Whether a file name matches the pattern in `log_filename`. The match is strict, so that the agent never deletes
+/// logs that an operator has copied or compressed.
 pub(crate) fn is_log_name(name: &str) -> bool {
     let shape = name.replace(|c: char| c.is_ascii_digit(), "0");
     matches!(shape.strip_prefix("postgresql-0000-00-00_000000."), Some("json" | "log"))

@@ -32,7 +32,7 @@ pub struct Installation {
 }
 
 impl Installation {
-    /// Checks the data directory, and finds the programs that fit it.
+    /// Checks the data directory, and finds the PostgreSQL programs of the matching version.
     pub(crate) async fn open(settings: HostSettings, may_be_standby: bool) -> Result<Installation, Error> {
         let owner = OsUser::find(settings.run_as.as_deref())?;
         leftovers::undo_interrupted_initdb(&settings)?;
@@ -61,7 +61,7 @@ impl Installation {
         }
     }
 
-    /// A command that runs as PostgreSQL's user. A relative name is one of PostgreSQL's programs.
+    /// A command that runs as PostgreSQL's user. A relative `program` is looked up in PostgreSQL's bin directory.
     pub(crate) fn command(&self, program: &str) -> Command {
         self.programs().command(program)
     }
@@ -70,13 +70,14 @@ impl Installation {
         Programs { bin_dir: self.bin_dir.clone(), run_as: self.owner.ids }
     }
 
-    /// The major version of the data directory. 0: there is none.
+    /// The major version of the data directory, or 0 if there is no instance yet.
     pub fn data_version(&self) -> u32 {
         let text = fs::read_to_string(self.settings.data_dir.join("PG_VERSION"));
         text.unwrap_or_default().trim().parse().unwrap_or(0)
     }
 
-    /// Whether the data directory holds an instance. Until it does, nothing may be written to it.
+    /// Whether the data directory holds an instance. The agent must not write to the directory before the instance
+    /// exists.
     pub fn has_data(&self) -> bool {
         self.settings.data_dir.join("PG_VERSION").exists()
     }
@@ -91,7 +92,7 @@ impl Installation {
         self.owner.folder(path, mode)
     }
 
-    /// Creates the socket directory if it is missing. An existing one keeps its mode and owner.
+    /// Creates the socket directory if it is missing. An existing directory keeps its mode and owner.
     pub(crate) async fn prepare_socket_dir(&self) -> Result<(), Error> {
         let (folder, owner) = (&self.settings.socket_dir, &self.owner);
         let refused = |why: String| {
@@ -101,12 +102,12 @@ impl Installation {
         if !folder.exists() {
             owner.folder(folder, 0o755).map_err(|error| refused(error.to_string()))?;
         }
-        // Test as PostgreSQL's user, so that ACLs and the parent directories count.
+        // Run the test as PostgreSQL's user, so that it also covers ACLs and the parent directories' permissions.
         let mut writable = self.command("/bin/sh");
         writable.args(["-c", r#"test -d "$0" && test -w "$0""#]).arg(folder);
         match writable.status().await {
             Ok(status) if !status.success() => Err(refused(format!(
-                "the user {} cannot write to this directory, and the agent does not change an existing one. \
+                "the user {} cannot write to this directory, and the agent does not change its permissions. \
                  Grant that user access, or name a new directory",
                 owner.name
             ))),
@@ -131,7 +132,8 @@ impl Installation {
     }
 }
 
-/// Whether a library is installed. Some are packaged separately, and a missing one keeps PostgreSQL from starting.
+/// Whether a library is installed. Some libraries are packaged separately, and PostgreSQL does not start if a
+/// preloaded library is missing.
 pub(crate) fn has_library(bin_dir: &Path, name: &str) -> bool {
     let is_in = |folder: &&str| bin_dir.join(folder).join(format!("{name}.so")).exists();
     ["../lib", "../lib/postgresql"].iter().any(is_in)

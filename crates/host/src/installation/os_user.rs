@@ -12,7 +12,7 @@ use crate::disk;
 /// The OS user that PostgreSQL runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OsUser {
-    /// Unset: the same user as this process.
+    /// The uid and gid. `None` if PostgreSQL runs as the same user as this process.
     pub(crate) ids: Option<(u32, u32)>,
     pub(crate) name: String,
 }
@@ -20,7 +20,8 @@ pub(crate) struct OsUser {
 const USER_DEFAULT: &str = "postgres";
 
 impl OsUser {
-    /// Finds the user. PostgreSQL refuses to run as root, so under root it is `run_as`, or else "postgres".
+    /// Finds the user, which is normally the user of this process. PostgreSQL refuses to run as root, so if this
+    /// process is root, the user is `run_as` ("postgres" by default).
     pub(crate) fn find(run_as: Option<&str>) -> Result<OsUser, Error> {
         let me = rustix::process::geteuid();
         if !me.is_root() {
@@ -59,7 +60,8 @@ impl OsUser {
 
     /// Atomically replaces a file that the instance owns.
     pub(crate) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        // Append to the extension instead of replacing it: a certificate's name and its key's differ only there.
+        // Keep the original extension in the temporary name. Otherwise `server.crt` and `server.key` would share one
+        // temporary file.
         let draft = path.with_added_extension("draft");
         let write = AtomicWrite::new(path).temporary(draft).owner(self.ids);
         disk::blocking(|| write.write(bytes))

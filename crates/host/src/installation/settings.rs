@@ -11,17 +11,18 @@ use super::listen;
 /// Where the instance is, and how it runs.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
-    /// Where initdb and postgres are; found in the usual places when unset.
+    /// The directory of initdb and postgres. If unset, the agent searches the usual installation directories.
     pub bin_dir: Option<PathBuf>,
     pub data_dir: PathBuf,
     pub socket_dir: PathBuf,
     pub listen: String,
     pub port: u16,
-    /// The most concurrent sessions, of all tenants and the agent together.
+    /// The maximum number of concurrent sessions, for all tenants and the agent together.
     pub max_connections: u32,
-    /// The memory that default settings are sized for. 0: the machine's, or the cgroup's limit.
+    /// The amount of memory that the default settings are sized for. 0 means the machine's memory, or the cgroup's
+    /// limit.
     pub memory_mb: u64,
-    /// The OS user it runs as when this process is root.
+    /// The OS user that PostgreSQL runs as when this process is root.
     pub run_as: Option<String>,
     /// Where the agent stores the desired HBA rules.
     pub state_dir: PathBuf,
@@ -31,7 +32,7 @@ pub struct HostSettings {
     pub standbys: StandbyConfig,
     pub logs: LogRetention,
     pub audit: AuditSettings,
-    /// Where audit records are spooled. Unset: the log is not read.
+    /// Where audit records are spooled. If unset, the agent collects no audit records from PostgreSQL's log.
     pub audit_dir: Option<PathBuf>,
 }
 
@@ -50,8 +51,9 @@ impl HostSettings {
         }
     }
 
-    /// The ranges that a local probe connects from. A host name is resolved once, as PostgreSQL does. For a host name,
-    /// the loopback ranges are added, because the machine may reach its own address through them.
+    /// The ranges that a local probe connects from. Like PostgreSQL, the agent resolves a host name only once. For a
+    /// host name the loopback ranges are added, because a connection to the machine's own address may come from a
+    /// loopback address.
     pub(crate) async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
         let name = self.own_host();
         let found = tokio::net::lookup_host((name, self.port)).await;
@@ -73,13 +75,14 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
     pub ca: PathBuf,
-    /// The agent's own certificate chain and key, with which it can log in as a blocked tenant.
+    /// The agent's own certificate chain and key. They let the agent log in as a tenant even while the tenant is
+    /// blocked.
     pub agent_cert: PathBuf,
     pub agent_key: PathBuf,
 }
 
-/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first. The current one is kept,
-/// and so is any that the audit has not read.
+/// How much of PostgreSQL's log is kept: `[postgres.logs]`. The oldest files are deleted first. The agent never
+/// deletes the current file, or a file that it has not yet read for the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogRetention {
@@ -95,15 +98,15 @@ impl Default for LogRetention {
     }
 }
 
-/// The audit of PostgreSQL itself: `[postgres.audit]`.
+/// How activity in PostgreSQL is recorded in the audit log: `[postgres.audit]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditSettings {
     /// Loads pgaudit at PostgreSQL's next start, if it is installed. PostgreSQL's own logging is used in any case.
     pub pgaudit: bool,
-    /// The most audit records to keep on this machine while the audit store is unreachable, at least 1 MB.
+    /// The maximum size of the audit records kept on this machine while the audit store is unreachable. At least 1 MB.
     pub max_spool_mb: u64,
-    /// The interval between comparisons of the catalogs with the log, 1 s to 1 day.
+    /// How often the agent checks the catalogs for changes that PostgreSQL did not log, 1 s to 1 day.
     pub compare_every_s: u64,
 }
 
@@ -119,6 +122,6 @@ impl Default for AuditSettings {
 pub struct StandbyConfig {
     /// The address ranges from which standbys that you run yourself may stream. Empty: none.
     pub from: Vec<Cidr>,
-    /// The `application_name` of each intentionally delayed standby. Reeve does not wait for these.
+    /// The `application_name` of each intentionally delayed standby. Reeve does not wait for these standbys.
     pub late: Vec<String>,
 }

@@ -1,7 +1,8 @@
 //! Repairs the unlogged sequences that a promotion leaves unreadable.
 //!
-//! A promotion resets each unlogged relation by copying its init fork from disk. Replay does not flush the init fork of
-//! a sequence, so a sequence that is newer than the last restartpoint becomes a page of zeros ("bad magic number").
+//! A promotion resets each unlogged relation by copying its init fork from disk. But WAL replay does not flush a
+//! sequence's init fork to disk. If a sequence was created after the last restartpoint, the promotion therefore copies
+//! a page of zeros, and reading the sequence fails with "bad magic number".
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,7 +16,7 @@ use super::Installation;
 
 const PAGE_BYTES: u64 = 8192;
 
-/// The search for init forks.
+/// The background task that searches for init forks.
 pub(crate) type InitForks = JoinHandle<io::Result<Vec<PathBuf>>>;
 
 impl Installation {
@@ -26,7 +27,8 @@ impl Installation {
     }
 }
 
-/// Call after a promotion and before tenants are admitted: a session would cache the page of zeros.
+/// Call this after a promotion and before tenants are admitted. Otherwise a tenant's session could load the page of
+/// zeros into PostgreSQL's cache.
 pub(crate) async fn repair_unlogged_sequences(server: &Server, forks: InitForks) -> Result<(), Error> {
     let mut forks = forks.await.map_err(io::Error::from)??;
     forks.retain(|fork| is_zero_page(&main_fork(fork)));

@@ -7,7 +7,7 @@ use reeve_database::Error;
 
 use super::Installation;
 
-/// Shows that the agent created the work folder.
+/// A file whose presence shows that the agent created the work folder.
 const MARKER: &str = "created-by-reeve-agent";
 
 pub(crate) const SERVER_KEY: &str = "reeve_server.key";
@@ -22,13 +22,13 @@ impl Installation {
         }
     }
 
-    /// Holds keys, and a clone until it is complete. The folder is next to the data directory, so that the clone can
-    /// replace the data directory by a rename.
+    /// The folder that holds keys and unfinished clones. It is next to the data directory, so that a finished clone
+    /// can replace the data directory by a rename.
     pub(crate) fn work_folder(&self) -> PathBuf {
         self.real_data_dir().with_added_extension("reeve")
     }
 
-    /// Whether the work folder exists, and is the agent's own.
+    /// Whether the work folder exists and was created by the agent.
     pub(crate) fn has_work_folder(&self) -> bool {
         [MARKER, SERVER_KEY].iter().any(|name| self.work_folder().join(name).exists())
     }

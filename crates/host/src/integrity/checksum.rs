@@ -11,7 +11,7 @@ const SEEDS: [u32; LANES] = [
     0xE58F_764B, 0x1876_36BC, 0x5D7B_3BB1, 0xE73D_E7DE, 0x92BE_C979, 0xCCA6_C0B2, 0x304A_0979, 0x85AA_43D4,
     0x7831_25BB, 0x6CA8_EAA2, 0xE407_EAC6, 0x4B5C_FC3E, 0x9FBF_8C76, 0x15CA_20BE, 0xF2CA_9FD3, 0x959B_D756,
 ];
-/// Offsets in the page header, of `pd_checksum` and `pd_upper`.
+/// The offsets of `pd_checksum` and `pd_upper` in the page header.
 const CHECKSUM_AT: usize = 8;
 const UPPER_AT: usize = 14;
 
@@ -32,7 +32,7 @@ pub(super) fn lsn(page: &Page) -> u64 {
 }
 
 fn checksum(page: &Page, block: u32) -> u16 {
-    // The stored checksum counts as zero, and two rounds of zeros follow the page.
+    // The algorithm hashes the page with its checksum field set to zero, and then mixes in two rounds of zeros.
     let mut input = [0; PAGE_BYTES + 2 * 4 * LANES];
     input[..PAGE_BYTES].copy_from_slice(page);
     input[CHECKSUM_AT..][..2].fill(0);

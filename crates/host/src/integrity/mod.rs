@@ -1,4 +1,5 @@
-//! Checks one database: its pages and files on any member, and its tables and indexes with `amcheck` on a primary.
+//! Checks one database for damage. Every member checks the database's pages and files. A primary also checks its
+//! tables and indexes with `amcheck`.
 
 mod checksum;
 mod pages;
@@ -14,10 +15,11 @@ use reeve_domain::machine::frozen_text::DAMAGED_PAGES;
 
 use crate::handle::Host;
 
-/// The most relations that a description of damage names.
+/// The maximum number of relations that are named in a description of damage.
 const NAMES_MAX: usize = 3;
 
-/// What a check found. It names relations and files, and never holds PostgreSQL's messages, which may quote a row.
+/// The result of a check. It names damaged relations and files. It never includes PostgreSQL's messages about them,
+/// because those may quote a row.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The objects that have a damaged page or a missing file.
@@ -25,7 +27,7 @@ pub struct Outcome {
     /// The other objects that failed `amcheck`.
     pub inconsistent: BTreeSet<String>,
     pub has_amcheck: bool,
-    /// Why the check did not finish. What it found until then still counts.
+    /// Why the check did not finish. Damage that was found before the error is still reported.
     pub error: Option<Error>,
 }
 
@@ -79,7 +81,7 @@ async fn check_tenant(
             return Err(error);
         }
     };
-    // Ignore a file without a relation: it is left from a dropped relation or a failed transaction.
+    // Ignore a file that belongs to no relation. It is left over from a dropped relation or a failed transaction.
     let with_damage = relations.iter().filter(|relation| damaged.contains(&relation.path));
     outcome.on_disk.extend(with_damage.map(|relation| relation.name.clone()));
     outcome.on_disk.extend(without_file(host, database, &relations).await?);
@@ -97,7 +99,8 @@ async fn check_tenant(
     Ok(())
 }
 
-/// The names of the relations whose files are missing. A standby has none for unlogged relations.
+/// The names of the relations whose files are missing. Unlogged relations are skipped, because a standby has no files
+/// for them.
 async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Result<Vec<String>, Error> {
     let logged = relations.iter().filter(|relation| relation.is_logged);
     let mut paths: BTreeSet<String> = logged.map(|relation| relation.path.clone()).collect();
@@ -116,8 +119,8 @@ async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Re
 }
 
 impl Outcome {
-    /// Whether a text from [`Outcome::damage`] lists all the damage, and all of it is damaged pages or missing files.
-    /// A standby can detect those too, whereas it cannot run `amcheck`.
+    /// Whether a text from [`Outcome::damage`] reports only damaged pages or missing files. Returns false if the text
+    /// was shortened. A standby can detect these two kinds of damage, although it cannot run `amcheck`.
     pub fn is_only_on_disk(damage: &str) -> bool {
         damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }

@@ -1,7 +1,7 @@
 //! Verifies the checksums of the pages in a database's files, while PostgreSQL runs.
 //!
-//! Reading the files takes no lock, works on a standby, covers every kind of index, and finds a page that is damaged on
-//! disk while PostgreSQL still has a good one in memory.
+//! Reading the files directly takes no lock, works on a standby, and covers every kind of index. It also finds a page
+//! that is damaged on disk while PostgreSQL still has a good copy in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,14 +19,14 @@ use crate::handle::Host;
 /// A relation is split into files of 1 GiB.
 const SEGMENT_PAGES: u32 = 131_072;
 const CHUNK_PAGES: u32 = 128;
-/// The most suspect pages to collect for one file. More would not change the result.
+/// The maximum number of suspect pages to collect for one file. More would not change the result.
 const SUSPECTS_MAX: usize = 64;
 /// The pause before an invalid page is read again, so that a concurrent write can finish.
 const REREAD_AFTER: Duration = Duration::from_millis(200);
 
 const IS_SUPPORTED: &str = "SELECT current_setting('data_checksums')::boolean \
     AND current_setting('block_size') = '8192' AND current_setting('segment_size') = '1GB'";
-/// The WAL that crash recovery would replay now.
+/// The range of WAL that crash recovery would replay if the server crashed now.
 const REPLAYED: &str = "SELECT (redo_lsn - '0/0')::bigint, \
     (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END - '0/0')::bigint \
     FROM pg_control_checkpoint()";
@@ -120,7 +120,8 @@ fn segments(data_dir: &Path, folder: &str) -> io::Result<Vec<(Segment, u32)>> {
 }
 
 impl Segment {
-    /// The first damaged page among `count` pages from `first`. It is only a suspect, because the WAL may restore it.
+    /// Checks `count` pages, starting at page `first`, and returns the first damaged page. That page is only a
+    /// suspect, because the WAL may hold a good version of it.
     fn suspect(&self, data_dir: &Path, first: u32, count: u32) -> io::Result<Option<u32>> {
         let mut buffer = vec![0; count as usize * PAGE_BYTES];
         let all = first..first + count;
@@ -141,7 +142,8 @@ impl Segment {
         Ok(None)
     }
 
-    /// Whether a page is unreadable, or invalid and not being written.
+    /// Whether a page is unreadable or invalid. An invalid page is read twice. If it changes between the reads,
+    /// PostgreSQL is writing it, and it does not count as damaged.
     fn is_damaged(&self, data_dir: &Path, at: u32, is_restored: impl Fn(&Page) -> bool) -> io::Result<bool> {
         let (mut page, mut again) = ([0; PAGE_BYTES], [0; PAGE_BYTES]);
         let result = self.read(data_dir, at, &mut page).and_then(|()| {
@@ -174,7 +176,7 @@ impl Segment {
     }
 }
 
-/// Works on the data directory outside the runtime's threads.
+/// Runs `work` on a blocking thread, and passes it the path of the data directory.
 pub(super) async fn blocking<T: Send + 'static>(
     data_dir: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,

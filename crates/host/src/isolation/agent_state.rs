@@ -1,6 +1,6 @@
 //! Isolation rule F5: finds entries for unknown tenants in the agent's own state files.
 //!
-//! Restoring an old disk can bring them back, and every start then writes them into `pg_hba.conf` again.
+//! Restoring an old disk can bring such entries back. The agent then writes them into `pg_hba.conf` at every start.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 
 use crate::handle::Host;
 
-/// One finding for each such tenant, because its entries are removed together.
+/// Returns one finding for each unknown tenant, because all of a tenant's entries are removed together.
 pub(super) fn check(host: &Host, target: CheckTarget<'_>) -> Vec<ObservedFinding> {
     let CheckTarget::All(known) = target else {
         return Vec::new();

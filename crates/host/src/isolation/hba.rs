@@ -10,8 +10,8 @@ use crate::handle::Host;
 /// Finds lines that cannot be parsed, and rules that allow connections without TLS, with an insecure method, from any
 /// address, or for replication.
 ///
-/// Two rules may allow any address. Members log in to each other with a certificate. During a move, the source logs in
-/// to the tenant's new database with a certificate and a password.
+/// Two rules are exempt and may allow any address. The first lets members log in to each other with a certificate. The
+/// second lets the source of a move log in to the tenant's new database with a certificate and a password.
 const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \
@@ -54,8 +54,8 @@ pub(super) async fn check(
     Ok(all)
 }
 
-/// Sessions of tenants' logins from an address that is not allowed. They connected before or while the allowlist
-/// changed.
+/// Finds tenant sessions whose client address is not in the tenant's allowlist. Such a session connected before or
+/// during a change of the allowlist.
 async fn sessions_from_elsewhere(
     host: &Host,
     session: &mut PgConnection,

@@ -41,7 +41,8 @@ pub async fn check(
     let registered = registered.or_since(registered_streams(host));
     found.retain(|found| !registered.has_slot(&found.subject));
     let wanted = host.desired_logins().checksums();
-    // The agent is a superuser here, so this check skips nothing and only its findings matter.
+    // The agent is a superuser here, so the login check never skips anything for lack of privileges. Only the
+    // `findings` of its result are needed.
     found.extend(logins::check(host.server(), &wanted, &mut session, target).await?.findings);
     found.extend(settings::check(host, &mut session).await?);
     found.extend(hba::check(host, &mut session, target).await?);

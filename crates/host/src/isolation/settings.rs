@@ -16,9 +16,10 @@ use crate::handle::Host;
 /// Settings from `ALTER SYSTEM`, which take precedence over the generated file.
 const OVERRIDES: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
-/// A group may set this, but only to libraries that are allowed.
+/// A group may change this setting, but may list only allowed libraries in it.
 const PRELOADED: &str = "shared_preload_libraries";
-/// Subjects of findings on settings that change when the group gets its first standby or loses its last.
+/// These settings change when the group gets its first standby or loses its last. Each entry is written as the subject
+/// of a finding.
 const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,5 @@
-//! Distinguishes the agent's heartbeat transactions from all others, so that they do not make an idle group look busy.
+//! Distinguishes the agent's heartbeat transactions from all others, so that heartbeats do not make an idle group look
+//! busy.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ pub(crate) struct Heartbeats(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The ids of the latest unbroken run of heartbeats.
+    /// The latest range of consecutive transaction ids that were all heartbeats.
     ids: Range<u64>,
-    /// Heartbeats that may have committed, and whose ids are not known yet.
+    /// The number of running heartbeats. They may already have committed, but their ids are not known yet.
     running: usize,
 }
 
@@ -26,8 +27,8 @@ impl Heartbeats {
         Running(self.clone())
     }
 
-    /// Whether a transaction other than a heartbeat ended between two values of `pg_current_snapshot()`. If such a
-    /// transaction is mistaken for a running heartbeat, the next call finds it.
+    /// Whether a transaction other than a heartbeat ended between two values of `pg_current_snapshot()`. While a
+    /// heartbeat is running, another transaction may be mistaken for it. The next call then detects that transaction.
     pub(crate) fn have_others_ended(&self, earlier: &str, later: &str) -> bool {
         let (Some((from, were_open)), Some((to, are_open))) = (parse(earlier), parse(later)) else {
             return true;
@@ -53,7 +54,8 @@ impl Drop for Running {
     }
 }
 
-/// From `xmin:xmax:xip,xip`: the first id that had not ended, and the earlier ones that were open.
+/// Parses a snapshot of the form `xmin:xmax:xip,xip`. Returns `xmax`, and the ids of the earlier transactions that
+/// were still open.
 fn parse(snapshot: &str) -> Option<(u64, Vec<u64>)> {
     let mut parts = snapshot.split(':').skip(1);
     let next = parts.next()?.parse().ok()?;

@@ -1,7 +1,8 @@
-//! What an instance needs as a member of a group with standbys: settings, certificates, HBA rules and a role.
+//! Sets up an instance as a member of a group with standbys: its settings, certificates, HBA rules and replication
+//! role.
 //!
 //! Members log in to each other with their agents' certificates. Private keys are kept outside the data directory,
-//! which `pg_basebackup` and `pg_rewind` copy.
+//! because `pg_basebackup` and `pg_rewind` copy that directory to other members.
 
 pub(crate) mod heartbeats;
 pub mod standbys;
@@ -19,22 +20,24 @@ use sqlx::PgConnection;
 use crate::installation::work_folder::SERVER_KEY;
 use crate::installation::{Installation, quote_setting, read_pem};
 
-/// How the names of members' replication slots begin.
+/// The name prefix of the members' replication slots.
 pub const SLOT_PREFIX: &str = "reeve__";
 
-/// Begins the part of `postgresql.conf` that only a member of a group with standbys has. Every release writes it.
+/// The first line of the replication section in `postgresql.conf`. The section exists only in a group with standbys.
+/// Every release writes this same line, and `is_configured_for_standbys` searches for it.
 const HEADING: &str = "# Replication within the group.\n";
-/// A crashed backend stops the server, since recovering in place would show commits that no standby has.
+/// Settings for every member. With `restart_after_crash = off`, a crashed backend stops the server. An automatic
+/// restart would make commits visible that no standby has received.
 const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_keep_size = '1GB'\n\
     wal_retrieve_retry_interval = '100ms'\n\
     wal_receiver_status_interval = '1s'\n\
     wal_receiver_timeout = '5s'\n";
-/// The line that raises `wal_keep_size`, without its number of megabytes. It comes after `SHARED_SETTINGS` in the file,
-/// and so overrides the value there.
+/// The start of the line that raises `wal_keep_size`. The number of megabytes is appended. The line comes after
+/// `SHARED_SETTINGS` in the file, and so overrides the value there.
 const KEPT_WAL: &str = "# For WAL that the archive lacks.\nwal_keep_size = ";
 /// Settings for slot sync. `hot_standby_feedback` keeps the primary from removing catalog rows that a copied slot
-/// needs. A group's own value comes later in the file, and takes precedence.
+/// needs. If the group sets its own value, that value comes later in the file and takes precedence.
 const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
 
 /// The replication role's privileges, including the functions that `pg_rewind` calls.
@@ -50,7 +53,7 @@ pub struct MemberSettings {
     pub synchronous_standby_names: String,
     pub primary_conninfo: String,
     pub primary_slot_name: String,
-    /// A standby copies its primary's failover slots.
+    /// Whether this standby copies its primary's failover slots.
     pub syncs_slots: bool,
 }
 
@@ -59,13 +62,13 @@ pub struct Members {
     installation: Arc<Installation>,
     pub(crate) settings: Mutex<MemberSettings>,
     needed_wal_mb: AtomicU64,
-    /// How much of `needed_wal_mb` this member keeps, which its disk space may limit.
+    /// How much WAL this member keeps. This may be less than `needed_wal_mb` if disk space is short.
     pub(crate) kept_wal_mb: AtomicU64,
 }
 
 impl Members {
     pub(crate) fn new(installation: Arc<Installation>) -> Members {
-        // A restart of the agent must not release the WAL.
+        // Start from the `wal_keep_size` in the file, so that a restart of the agent does not release the kept WAL.
         let conf = read_conf(&installation.settings.data_dir);
         let kept = conf.split_once(KEPT_WAL).and_then(|(_, rest)| rest.lines().next()?.parse().ok());
         Members {
@@ -92,7 +95,7 @@ impl Members {
         }
     }
 
-    /// Whether its group has other members.
+    /// Whether the instance's group has other members.
     pub fn has_standbys(&self) -> bool {
         !self.settings.lock().peers.is_empty()
     }
@@ -101,7 +104,7 @@ impl Members {
         self.settings.lock().clone()
     }
 
-    /// The lines of `pg_hba.conf` that let the other members in. `pg_ident.conf` lists them.
+    /// The lines of `pg_hba.conf` that admit the other members. The members' names are listed in `pg_ident.conf`.
     pub(crate) fn replication_hba_lines(&self) -> String {
         let line = |database| format!("hostssl {database} {REPLICATOR} all cert map=members\n");
         match self.has_standbys() {
@@ -140,7 +143,8 @@ impl Members {
         }
     }
 
-    /// Installs what `libpq` and the server need in the work folder, and removes the key from the data directory.
+    /// Copies the certificates and keys for `libpq` and the server into the work folder. Removes the server's key from
+    /// the data directory.
     pub(crate) fn install_member_tls(&self) -> Result<(), Error> {
         let (settings, folder) =
             (&self.installation.settings, self.installation.make_work_folder("a group with standbys")?);

@@ -11,8 +11,8 @@ use crate::liveness::CHECK_TIMEOUT;
 /// The role that standbys stream as. It is created without a password, and can log in once an operator sets one.
 pub const STANDBY: &str = "ctl_standby";
 
-/// The lag of each streaming standby, by name; the larger one if two share a name. Skips WAL receivers that replay
-/// nothing, and logical subscribers.
+/// The lag of each streaming standby, by name. If two standbys share a name, the larger lag is returned. The query
+/// skips logical subscribers, and WAL receivers that replay nothing.
 const LAGS: &str = "SELECT r.application_name, \
     max(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), r.replay_lsn))::bigint, \
     coalesce(max(extract(epoch FROM r.replay_lag)), 0)::float8 \
@@ -30,9 +30,9 @@ const QUORUM_POLL: Duration = Duration::from_millis(20);
 /// How far a standby is behind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StandbyLag {
-    /// Its `application_name`.
+    /// The standby's `application_name`.
     pub name: String,
-    /// Bytes of WAL that it has not replayed.
+    /// Bytes of WAL that the standby has not replayed.
     pub bytes: i64,
     pub seconds: f64,
 }
@@ -52,8 +52,9 @@ pub(crate) async fn lags(server: &Server, standbys: &StandbyConfig) -> Result<Ve
 
 /// Waits until everything committed so far would survive a failover.
 ///
-/// A successful commit does not prove that. PostgreSQL also reports success when its wait for the standbys is
-/// cancelled, and a retried step then finds its changes already made and commits nothing.
+/// A successful commit does not prove that the standbys have the changes, because PostgreSQL also reports success when
+/// its wait for the standbys is cancelled. Retrying the step proves nothing either: the step finds its changes already
+/// made, so it commits nothing and does not wait.
 pub async fn wait_for_quorum(server: &Server) -> Result<(), Error> {
     let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
     let flushed: String = flushed.fetch_one(server).await?;

@@ -1,4 +1,5 @@
-//! On the primary: asks the registry where to archive, reports what is there, and deletes expired repositories.
+//! The primary's archiving task. It asks the registry which repository to archive to, reports that repository's
+//! contents, and deletes expired repositories.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub(super) async fn run(pitr: Pitr) {
     let host = &pitr.host;
     let mut mode = host.watch_mode();
     loop {
-        // A restarting agent is briefly in `Mode::Closed`. PostgreSQL must keep archiving through that.
+        // A restarting agent is briefly in `Mode::Closed`. PostgreSQL must keep archiving during that time, so this
+        // mode alone does not stop archiving.
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
         *pitr.archive.lock() = keep::Archive::Unknown;
         // Stop archiving: by the time this member is promoted again, the group may have another repository.
@@ -37,7 +39,8 @@ pub(super) async fn run(pitr: Pitr) {
     }
 }
 
-/// Archives during one term as the primary. While the registry is unreachable, it keeps the current repository.
+/// Archives for as long as this member is the primary. While the registry is unreachable, archiving continues to the
+/// current repository.
 async fn term(pitr: &Pitr) {
     let mut request = SyncWalArchiveRequest::default();
     while request.system_identifier == 0 {
@@ -57,7 +60,8 @@ async fn term(pitr: &Pitr) {
             }
             syncing.spawn(sync(pitr.clone(), request.clone()));
         }
-        // Wait only briefly, so that a slow registry does not hold up archiving. A later round uses a late answer.
+        // Wait only briefly, so that a slow registry does not hold up archiving. If the answer comes late, a later
+        // iteration picks it up.
         if let Ok(Some(Ok(Some(response)))) = tokio::time::timeout(SYNC_EVERY, syncing.join_next()).await {
             request.deleted = None;
             former = follow(pitr, &mut writer, response.repository).await;
@@ -84,7 +88,7 @@ async fn sync(pitr: Pitr, request: SyncWalArchiveRequest) -> Option<SyncWalArchi
     Some(response.ok()?.into_inner())
 }
 
-/// Switches to the repository that the registry names. Returns the final report about the previous one, if any.
+/// Switches to the repository that the registry names. Returns a final report on the old repository, if any.
 async fn follow(
     pitr: &Pitr,
     writer: &mut Option<Writer>,
@@ -159,7 +163,7 @@ mod tests {
             let archive = mount_point.path().join("instances/vn-1.1.0");
             std::fs::create_dir(mount_point.path().join(proof)).unwrap();
             std::fs::create_dir_all(&archive).unwrap();
-            // The second round is the retry after a lost report.
+            // The second call simulates a retry after the report of the deletion was lost.
             for _ in 0..2 {
                 delete_folders(&expired).await.unwrap();
                 assert!(!archive.exists());

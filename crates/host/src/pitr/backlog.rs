@@ -14,11 +14,12 @@ use crate::handle::Host;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A working archive can be this many segments behind.
 const USUAL_SEGMENTS: u64 = 2;
-/// On a nearly full disk, a backlog of this many segments is discarded at once, even if archiving works.
+/// On a nearly full disk, a backlog of at least this many segments is discarded at once, even if archiving works.
 const LARGE_SEGMENTS: u64 = 16;
 /// A smaller backlog is discarded only once its oldest segment has waited this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
-/// Space for the WAL written until the discarded segments are removed. Limited to a quarter of a very small disk.
+/// Free space that is reserved for the WAL that PostgreSQL writes while the discarded segments are being removed. On a
+/// very small disk, the reserve is limited to a quarter of the disk.
 const RESERVE_BYTES: u64 = 8 * SEGMENT_BYTES;
 
 /// How long the archiver gets to mark the discarded segments as done.
@@ -35,13 +36,13 @@ struct Backlog {
     disk_bytes: u64,
 }
 
-/// Why WAL is piling up, if it is. This finds the fault sooner than waiting for a [`wal::Mark`] to be archived would,
-/// which matters on a small disk.
+/// Returns an error if unarchived WAL is piling up. Waiting for a [`wal::Mark`] to be archived would reveal the same
+/// fault, but later, and a small disk could be full by then.
 pub(super) async fn fault(host: &Host) -> Option<Error> {
     let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
     let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;
     let why = match is_failing {
-        Ok(true) => "archive_command fails, and WAL is piling up; PostgreSQL's log has its output",
+        Ok(true) => "archive_command fails, and WAL is piling up; see its output in PostgreSQL's log",
         _ if backlog.is_crowding() => {
             "archiving is too slow or hangs, and the waiting WAL is filling the disk"
         }
@@ -50,7 +51,8 @@ pub(super) async fn fault(host: &Host) -> Option<Error> {
     Some(archive_error(why))
 }
 
-/// Keeps unarchived WAL, and discards it before it fills the disk, which would stop every tenant.
+/// Keeps unarchived WAL for as long as there is space. If the disk is nearly full, discards that WAL, because a full
+/// disk would stop every tenant.
 pub(super) async fn watch(pitr: Pitr) {
     let host = &pitr.host;
     let folder = host.settings().data_dir.join("pg_wal");
@@ -75,7 +77,8 @@ pub(super) async fn watch(pitr: Pitr) {
     }
 }
 
-/// Forces a checkpoint, since only that frees the discarded segments, and the disk may be full before the next one.
+/// Forces a checkpoint. Only a checkpoint frees the discarded segments, and the disk may fill up before the next
+/// scheduled checkpoint.
 async fn release_discarded(host: &Host) -> Result<(), Error> {
     let until = Instant::now() + DISCARD_TIMEOUT;
     while waiting_segments(host).next().is_some() && Instant::now() < until {
@@ -114,11 +117,13 @@ impl Backlog {
                 backlog.oldest = backlog.oldest.max(age.unwrap_or_default());
             }
         }
-        // If archiving was turned off meanwhile, some segments were discarded before they were counted.
+        // If archiving was turned off during the count, some segments may already be discarded, and the count is too
+        // low.
         wal::is_on(host).then_some(backlog)
     }
 
-    /// Whether the backlog has used a third of the space that was available to it.
+    /// Whether the backlog takes at least a third of its possible space: its own size, plus the free space above the
+    /// reserve.
     fn is_crowding(&self) -> bool {
         2 * self.segments * SEGMENT_BYTES >= self.free_bytes.saturating_sub(self.reserve_bytes())
     }

@@ -46,8 +46,8 @@ impl ClockWatch {
         Ok(true)
     }
 
-    /// Writes a recent jump to the WAL. Each call writes it again, because a restore reads only
-    /// the WAL around its target.
+    /// If the clock has jumped recently, records the jump in the WAL. Each call records it again, because a restore
+    /// reads only the WAL around its target time.
     pub(super) async fn record(&self, host: &Host) -> Result<(), Error> {
         let is_recent = |at: Duration| micros(guard::now().saturating_sub(at)) <= NEAR_MICROS;
         if let Some((jump, _)) = self.jump.filter(|(_, at)| is_recent(*at)) {
@@ -59,7 +59,8 @@ impl ClockWatch {
 }
 
 impl Sample {
-    /// The jump between two samples, if any. A slow query widens the tolerance, so that it is not mistaken for a jump.
+    /// The jump between two samples, if any. The tolerance grows with the duration of the queries, so that a slow
+    /// query is not mistaken for a jump.
     fn jump_to(self, next: Sample) -> Option<Jump> {
         let earliest = self.time + micros(next.sent.saturating_sub(self.received));
         let latest = self.time + micros(next.received.saturating_sub(self.sent));

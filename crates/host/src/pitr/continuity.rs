@@ -32,8 +32,8 @@ impl History {
         ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
-    /// The segment that recovery reads for this number. Where a timeline begins, that is the new timeline's segment,
-    /// which starts with a copy of its parent's WAL.
+    /// The segment that recovery reads for this segment number. If a new timeline begins inside the segment, recovery
+    /// reads the new timeline's file, which starts with a copy of the parent timeline's WAL.
     fn segment(&self, number: u64) -> Segment {
         let timeline = self.timeline_at((number + 1) * SEGMENT_BYTES - 1);
         Segment { timeline, number }
@@ -47,26 +47,26 @@ pub(super) struct Base {
     pub(super) is_full: bool,
     pub(super) start: Segment,
     pub(super) stop_lsn: u64,
-    /// The earliest time that it can be recovered to, in microseconds since the Unix epoch.
+    /// The earliest time that this backup can be recovered to, in microseconds since the Unix epoch.
     pub(super) usable_from: i64,
 }
 
-/// Base backups that are followed by every WAL segment up to `last`.
+/// An unbroken sequence of WAL segments up to `last`, with the base backups that were taken during it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Run {
-    /// Oldest first, and at least one.
+    /// The base backups, oldest first. Never empty.
     pub(super) bases: Vec<Base>,
     pub(super) last: Segment,
-    /// The missing segment that ends it.
+    /// The missing segment that ends the run, if any.
     pub(super) gap: Option<Segment>,
 }
 
-/// What can be recovered along one history.
+/// The recoverable runs and the gaps along one timeline history.
 #[derive(Debug, Default)]
 pub(super) struct Continuity {
     /// Oldest first.
     pub(super) runs: Vec<Run>,
-    /// The segments that are missing since the oldest base backup began, oldest first.
+    /// The missing segments, from the start of the oldest base backup onward, oldest first.
     pub(super) missing: Vec<Segment>,
 }
 
@@ -102,7 +102,8 @@ pub(super) fn check(
 }
 
 impl Run {
-    /// The run's segments, starting `before` segments earlier than the one that holds `lsn`.
+    /// The run's segments from near `lsn` onward. The argument `before` is the number of segments to include ahead of
+    /// the segment that holds `lsn`.
     pub(super) fn starting_near<'a>(
         &self,
         history: &'a History,
@@ -113,7 +114,7 @@ impl Run {
         (first..=self.last.number).map(|number| history.segment(number))
     }
 
-    /// Its last segments, newest first.
+    /// The run's segments, newest first.
     pub(super) fn tail<'a>(&self, history: &'a History) -> impl Iterator<Item = Segment> + use<'a> {
         (self.first_number()..=self.last.number).rev().map(|number| history.segment(number))
     }

@@ -1,7 +1,7 @@
 //! Copies a pgBackRest repository to a second store, file by file, and lets a recovery fall back to that copy.
 //!
-//! A change or deletion in the original is never copied. Files are only added; `pgbackrest expire` on the copy then
-//! lists the new base backups and applies the retention there.
+//! A change or deletion in the original is never copied. The agent only adds files, and then runs `pgbackrest expire`
+//! on the copy. That command registers the new base backups and applies the retention to the copy.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -22,14 +22,16 @@ use super::pgbackrest::PgBackRest;
 use super::{Pitr, archive_error, config};
 use crate::store;
 
-/// After this long, a pass leaves the remaining base backups to the next one, so that they do not delay new WAL.
+/// After this long, a pass stops copying base backups and leaves the rest to the next pass. That way base backups do
+/// not delay the copying of new WAL.
 const PASS_MAX: Duration = Duration::from_secs(60);
 const SEGMENTS_AT_ONCE: usize = 4;
 const DAY_MICROS: i64 = 86_400_000_000;
 const STORE_FAULTS: [&str; 3] = ["BACKUP_STORE", "WAL_ARCHIVE", "WAL_MISSING"];
 const BACKUPS: &str = "backup/reeve/";
 const MANIFEST: &str = "backup.manifest";
-/// These files hold the repository's keys. If the last one is in the copy, the copy has been complete at least once.
+/// These files hold the repository's keys. They are copied last, in this order. So if the copy has `backup.info`, at
+/// least one pass has finished.
 const INFO_FILES: [&str; 4] = [
     "archive/reeve/archive.info.copy",
     "archive/reeve/archive.info",
@@ -39,7 +41,7 @@ const INFO_FILES: [&str; 4] = [
 
 /// What one pass achieved.
 pub struct Copied {
-    /// The copy can be recovered as far as the original could when the pass began.
+    /// Whether the copy can be recovered up to the point that the original had reached when the pass began.
     pub is_current: bool,
     pub has_more: bool,
 }
@@ -47,7 +49,7 @@ pub struct Copied {
 /// The files that a copy lacks.
 #[derive(Debug, Default, PartialEq)]
 struct Plan<'a> {
-    /// WAL, and whatever else belongs to no base backup.
+    /// WAL segments, and other files that belong to no base backup.
     unordered: Vec<&'a str>,
     /// Each base backup with its manifest last, then the info files.
     ordered: Vec<&'a str>,
@@ -71,7 +73,7 @@ impl Pitr {
         )
         .await?;
         if INFO_FILES[..2].iter().any(|name| present.contains(*name)) {
-            // Fix the files' owner first: the last pass may have been interrupted before it did so.
+            // Set the files' owner first, because the previous pass may have been interrupted before it set the owner.
             give_to_postgres(to, &folder, &original).await?;
             check_same_repository(&original, &copy).await?;
         }
@@ -105,13 +107,15 @@ impl Pitr {
         }
         copy.expire().await?;
         match unlisted(&copy.bases().await?) {
-            Some(label) => Err(archive_error(format!("base backup {label} is incomplete in the original"))),
+            Some(label) => {
+                Err(archive_error(format!("base backup {label} is incomplete in the original repository")))
+            }
             None => Ok(()),
         }
     }
 }
 
-/// Where a recovery reads: the repository, and then its copy.
+/// The sources that a recovery reads from: the repository first, and its copy as a fallback.
 pub(super) struct Sources {
     repository: WalRepository,
     first_error: Option<Error>,
@@ -127,10 +131,11 @@ impl Sources {
         Ok(&self.repository)
     }
 
-    /// Switches to the copy if there is one and the error came from the store. The copy may end a little earlier.
+    /// Switches to the copy, if a copy exists and the error came from the store. The copy's WAL may end a little
+    /// earlier than the original's.
     pub(super) fn fall_back(&mut self, error: Error) -> Result<(), Error> {
         if let Some(first) = &self.first_error {
-            return Err(error.of(format!("{first}; and in the store's copy")));
+            return Err(error.of(format!("{first}; the store's copy failed too")));
         }
         if self.repository.copy.is_none() || !STORE_FAULTS.contains(&error.code()) {
             return Err(error);
@@ -150,7 +155,8 @@ fn unfinished(is_current: bool) -> Copied {
     Copied { is_current, has_more: true }
 }
 
-/// The base backups that `pgbackrest expire` would keep. The original expires only after a backup, so it may hold more.
+/// The base backups that `pgbackrest expire` would keep. The original repository may hold more, because its old
+/// backups expire only when a new backup finishes.
 fn retained(bases: &[Base], keep_days: u32, now: i64) -> Vec<&str> {
     let window_start = now - i64::from(keep_days.max(1)) * DAY_MICROS;
     let first = bases.iter().rposition(|base| base.is_full && base.usable_from < window_start);
@@ -191,17 +197,19 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
     Ok(true)
 }
 
-/// Fails if the repository was recreated: it then has another key, and its files would be unreadable in the copy.
+/// Fails if the original repository was recreated after the copy was made. The original then has a different key, so
+/// its files would be unreadable in the copy.
 async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
     match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),
-        false => {
-            Err(archive_error("the copy holds another repository of this name; move it out of the copy"))
-        }
+        false => Err(archive_error(
+            "the copy holds a different repository of this name; move that repository away",
+        )),
     }
 }
 
-/// Reads the WAL key from `archive.info`. The files' bytes cannot be compared, since each base backup re-encrypts them.
+/// Reads the WAL key from `archive.info`. Comparing the raw bytes of two `archive.info` files would not work, because
+/// each base backup encrypts the file again.
 async fn wal_key(repository: &PgBackRest) -> Result<String, Error> {
     let mut outcome = Err(archive_error("archive.info holds no key"));
     for name in &INFO_FILES[..2] {
@@ -226,7 +234,7 @@ async fn give_to_postgres(to: &Store, folder: &str, original: &PgBackRest) -> Re
     Ok(giving.await.map_err(archive_error)??)
 }
 
-/// Gives a repository to PostgreSQL's user, as pgBackRest would have created it.
+/// Makes PostgreSQL's user the owner of a repository's files, as if pgBackRest had created them.
 fn give(root: &Path, folder: &str, owner: &fs::Metadata) -> io::Result<()> {
     let give_one = |path: &Path| {
         let found = fs::symlink_metadata(path)?;
@@ -281,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_copy_would_expire_is_not_copied() {
+    fn base_backups_past_the_retention_are_not_copied() {
         let bases = [("a", true, 0), ("b", true, 7), ("c", false, 8), ("d", true, 14)].map(
             |(label, is_full, day)| Base {
                 label: label.to_owned(),

@@ -1,7 +1,8 @@
-//! Has every member keep the WAL that the archive lacks, so that whichever becomes the primary can still archive it.
+//! Makes every member keep the WAL that is not archived yet, so that a new primary can still archive it.
 //!
-//! PostgreSQL holds back only a primary's own segments, and only while it archives. So the primary works out how much
-//! is needed, its replication reports carry that to the standbys, and each member raises its `wal_keep_size`.
+//! By itself, PostgreSQL keeps unarchived segments only on the primary, and only while archiving is on. So the primary
+//! calculates how much WAL must be kept, and its replication reports carry that amount to the standbys. Each member
+//! then raises its `wal_keep_size`.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,8 @@ use crate::handle::Host;
 use crate::mode::Mode;
 
 const SEGMENT_MB: u64 = SEGMENT_BYTES >> 20;
-/// What a member with standbys always keeps. The setting changes in steps of this size.
+/// The `wal_keep_size` that every member of a group with standbys has by default. The setting changes in steps of this
+/// size.
 const USUAL_MB: u64 = 1_024;
 /// Extra space for the WAL that is written before the standbys have raised their setting.
 const MARGIN_MB: u64 = 512;
@@ -63,7 +65,8 @@ fn needed_mb(waiting_segments: u64) -> u64 {
     above_usual((waiting_segments * SEGMENT_MB + MARGIN_MB).next_multiple_of(USUAL_MB))
 }
 
-/// Limits `needed_mb` to half of `room_mb`. A standby cannot free space at once, and a full disk may stop commits.
+/// Limits `needed_mb` to half of `room_mb`. The other half stays free, because a standby cannot release WAL
+/// immediately, and a full disk may stop commits.
 fn kept_mb(needed_mb: u64, room_mb: u64) -> u64 {
     above_usual(needed_mb.min(room_mb / 2).min(ALL_MB) / USUAL_MB * USUAL_MB)
 }
@@ -83,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backlog_is_kept_with_a_margin_in_up_to_half_of_the_available_space() {
+    fn kept_wal_includes_a_margin_but_uses_at_most_half_of_the_space() {
         assert_eq!([0, 32, 33, 96, 97].map(needed_mb), [0, 0, 2_048, 2_048, 3_072]);
         assert_eq!(kept_mb(3_072, 100_000), 3_072);
         assert_eq!(kept_mb(ALL_MB, 100_000), 49_152);

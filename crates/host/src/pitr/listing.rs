@@ -19,18 +19,19 @@ use crate::config_files::archive_command::absolute;
 const OK: u32 = 0;
 const NO_BACKUP: u32 = 2;
 const NO_STANZA: [u32; 2] = [1, 3];
-/// Segments at the end of a run that are searched for a commit.
+/// How many segments at the end of a run are searched for a commit.
 const SEARCHED_MAX: usize = 16;
 
 /// A repository's contents along its newest timeline.
 pub(super) struct Listing {
-    /// The major version.
+    /// PostgreSQL's major version.
     pub(super) postgres: String,
     pub(super) history: History,
     pub(super) continuity: Continuity,
     /// All base backups, including those that cannot be recovered from.
     pub(super) bases: Vec<Base>,
-    /// The history file of a later timeline, whose segments are in the store and cannot be replayed without it.
+    /// The name of a later timeline's history file, if that file is missing. The timeline's segments are in the store,
+    /// but cannot be replayed without the file.
     missing_history: Option<String>,
 }
 
@@ -62,10 +63,11 @@ impl PgBackRest {
         Ok(backups.into_iter().flat_map(|backup| backup.databases).map(|database| database.name).collect())
     }
 
-    /// Lists the repository that this server writes. It should hold every segment up to and including `archived`.
+    /// Lists the repository that this server archives to. The repository should hold every segment up to and including
+    /// `archived`.
     ///
-    /// First archives any missing segment that is still in `pg_wal`. After a failover, those are the segments that the
-    /// former primary had not archived yet.
+    /// If a segment is missing from the repository but is still in `pg_wal`, this function archives it first. That
+    /// happens after a failover, for the segments that the former primary had not archived yet.
     pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
         let wal = self.host.settings().data_dir.join("pg_wal");
         let text = History::file_name(archived.timeline)
@@ -75,7 +77,7 @@ impl PgBackRest {
         let info = self.info(&[]).await?;
         let (mut segments, timelines) = self.files().await?;
         // Archive earlier history files too: PostgreSQL's search for the latest timeline stops at
-        // the first missing one.
+        // the first missing history file.
         let missing = (1..=archived.timeline).filter(|timeline| !timelines.contains_key(timeline));
         for path in missing.filter_map(History::file_name).map(|name| wal.join(name)) {
             if path.exists() {
@@ -94,7 +96,7 @@ impl PgBackRest {
         Ok(Listing::new(&info, &segments, listing.history, Some(archived)))
     }
 
-    /// Lists a repository that this server does not write.
+    /// Lists a repository that this server does not archive to.
     pub(super) async fn list(&self) -> Result<Listing, Error> {
         let info = self.info(&[]).await?;
         let (segments, timelines) = self.files().await?;
@@ -111,8 +113,9 @@ impl PgBackRest {
         })
     }
 
-    /// The latest time of a transaction at the end of a run, in microseconds since the Unix epoch. Recovery cannot stop
-    /// later than that. The search runs backwards, and stops at the first segment with a transaction after `enough`.
+    /// The time of the run's last transaction, in microseconds since the Unix epoch. Recovery cannot stop at a later
+    /// time. The search runs backwards from the end of the run. It stops as soon as a segment has a transaction later
+    /// than the time `enough`.
     pub(super) async fn last_commit(
         &self,
         run: &Run,
@@ -155,7 +158,7 @@ impl PgBackRest {
         match status.code {
             OK | NO_BACKUP => Ok(info),
             code if NO_STANZA.contains(&code) => Err(archive_error(
-                "the WAL archive is not in the store. Mount its folder or put it back; if it is lost, add a new store",
+                "the WAL archive is not in the store. Mount or restore its folder. If it is lost, add a new store",
             )),
             _ => Err(archive_error(format!("cannot read the WAL archive: {}", summary(&status.message)))),
         }

@@ -40,7 +40,7 @@ pub struct Pitr {
     host: Host,
     api: Api,
     scratch: Arc<tokio::sync::Mutex<scratch::Slot>>,
-    /// A recovery has failed, so the archive may not be as it was last listed.
+    /// Set when a recovery fails. The last listing of the archive may then be wrong, so the archive is listed again.
     is_listing_due: Arc<AtomicBool>,
     archive: Arc<parking_lot::Mutex<keep::Archive>>,
     arrivals: Arc<parking_lot::Mutex<server::Arrivals>>,

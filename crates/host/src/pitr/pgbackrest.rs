@@ -16,9 +16,10 @@ use crate::config_files::archive_command::{REPOSITORY_FILE, WORKING_FOLDER, abso
 use crate::handle::Host;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a backup or a restore may print nothing. It prints a line for each file, and a file has at most 1 GiB.
+/// How long a backup or a restore may run without output. pgBackRest prints a line for each file, and a file is at
+/// most 1 GiB.
 const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// Less traffic than this within a timeout is only keep-alives and retries.
+/// The minimum traffic within one timeout that counts as progress. A smaller amount is only keep-alives and retries.
 const PROGRESS_BYTES: u64 = 1 << 20;
 const ERROR_CHARS_MAX: usize = 300;
 /// The commands that write to an existing repository.
@@ -29,7 +30,7 @@ const WRITERS: [&str; 3] = ["archive-push", "backup", "expire"];
 pub(super) struct PgBackRest {
     pub(super) host: Host,
     pub(super) folder: PathBuf,
-    /// The repository's folder. `None` in a bucket.
+    /// The repository's folder. `None` if the repository is in a bucket.
     path: Option<String>,
     /// The name and the text of each file of the configuration.
     files: Vec<(&'static str, String)>,
@@ -116,12 +117,13 @@ impl PgBackRest {
         self.execute(&args, "detail", FILE_TIMEOUT, |_| progress()).await
     }
 
-    /// Adds the base backups that it finds to `backup.info`, and deletes what the retention does not keep.
+    /// Runs `pgbackrest expire`. The command adds any unlisted base backups to `backup.info`, and deletes the backups
+    /// and WAL that are past the retention.
     pub(super) async fn expire(&self) -> Result<(), Error> {
         self.execute(&["expire"], "detail", FILE_TIMEOUT, |_| {}).await
     }
 
-    /// Fetches a WAL segment into the private folder. The caller removes it.
+    /// Fetches a WAL segment into the private folder. The caller must remove the fetched file.
     ///
     /// pgBackRest needs a data directory of the server that wrote the segment.
     pub(super) async fn fetch(&self, name: &str, data_dir: &Path) -> Result<PathBuf, Error> {
@@ -150,8 +152,8 @@ impl PgBackRest {
             let (mut lines, mut line, mut moved) = (BufReader::new(stdout), Vec::new(), 0);
             loop {
                 let Ok(read) = tokio::time::timeout(timeout, lines.read_until(b'\n', &mut line)).await else {
-                    // No output is not a hang while bytes still move: over a slow link,
-                    // one file can take longer than the timeout.
+                    // Over a slow link, one file can take longer than the timeout. So keep waiting as long as the
+                    // process still transfers data.
                     let before = std::mem::replace(&mut moved, bytes_moved(pid));
                     if moved.abs_diff(before) >= PROGRESS_BYTES {
                         continue;
@@ -178,7 +180,7 @@ impl PgBackRest {
     }
 }
 
-/// What a process and its children have read and written. Counters that cannot be read count as 0.
+/// The number of bytes that a process and its children have read and written. An unreadable counter counts as 0.
 fn bytes_moved(pid: u32) -> u64 {
     let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
     let io = read(format!("/proc/{pid}/io"));
@@ -198,15 +200,15 @@ pub(super) fn summary(error: &str) -> String {
     pgbackrest::summary(error, ERROR_CHARS_MAX)
 }
 
-/// A pgBackRest command. It is found on PATH, as PostgreSQL finds it,
-/// and inherits no settings from the agent's environment.
+/// Builds a pgBackRest command. The program is looked up on PATH, as it is when PostgreSQL runs it. The command
+/// inherits no pgBackRest settings from the agent's environment.
 fn program(host: &Host, inside: Option<&str>) -> Command {
     let mut command = host.installation().command("/usr/bin/env");
     pgbackrest::clear_environment(&mut command);
     command.env("PGAPPNAME", marks::marked("reeve-backup"));
     command.env("PGOPTIONS", SessionSettings::superuser(host.installation().data_version()).text());
     if let Some(repository) = inside {
-        // `env` changes the folder, so that a mount that hangs blocks no thread of the agent.
+        // Let `env` change the working directory, so that a hung mount does not block a thread of the agent.
         command.args(["--chdir", repository]).env("PGBACKREST_REPO1_PATH", WORKING_FOLDER);
     }
     command.arg("pgbackrest").kill_on_drop(true);
@@ -219,7 +221,7 @@ mod tests {
     use crate::config_files::archive_command::shell_quote;
 
     #[test]
-    fn a_path_stays_one_word_in_a_command() {
+    fn a_path_is_quoted_as_one_shell_word() {
         assert_eq!(shell_quote(Path::new("/srv/it's 100%p//")), r"'/srv/it'\''s 100%%p'");
     }
 }

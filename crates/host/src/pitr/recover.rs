@@ -1,4 +1,4 @@
-//! Recovers a tenant's database on the scratch server, as it was at a time or at the end of an archive.
+//! Recovers a tenant's database on the scratch server, either to a point in time or to the end of an archive.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -36,7 +36,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)";
 
-/// A scratch server that holds the database. It is removed after this is dropped.
+/// A scratch server that holds the recovered database. The server is removed after this value is dropped.
 pub struct Recovered {
     pub server: Server,
     pub reached: Reached,
@@ -61,14 +61,15 @@ impl Drop for Recovered {
 struct Recovery<'a> {
     host: &'a Host,
     pgbackrest: PgBackRest,
-    /// The database to recover. `None`: the entire server, and the scratch server is then not shared with other steps.
+    /// The database to recover. `None` recovers the entire server. In that case other steps do not share the scratch
+    /// server.
     database: Option<&'a str>,
     target: Option<Timestamp>,
-    /// If the archive ends before the target, it is restored to its end.
+    /// Whether to restore to the end of the archive if the archive ends before the target.
     or_end: bool,
-    /// This server writes the archive.
+    /// Whether this server writes the archive.
     is_own: bool,
-    /// The store has a copy, which is tried next if this recovery fails.
+    /// Whether the store has a copy. The copy is tried next if this recovery fails.
     has_copy: bool,
     progress: &'a Progress,
 }
@@ -158,12 +159,12 @@ impl Recovery<'_> {
         let own = self.host.installation().major_version().await?;
         if listing.postgres != own {
             return Err(unsupported(format!(
-                "the WAL archive is of PostgreSQL {}, and this host has {own}; restore a backup instead",
+                "the WAL archive is from PostgreSQL {}, but this host has version {own}; restore a backup instead",
                 listing.postgres
             )));
         }
         let (run, base) = self.choose(&listing)?;
-        // PostgreSQL would take a gap for the end of the archive, and silently lose the commits after it.
+        // PostgreSQL would mistake a gap for the end of the archive, and silently lose the commits after the gap.
         let gap = listing.gap_after(run).filter(|_| self.target.is_none());
         if let Some(gap) = gap.as_ref().filter(|_| self.has_copy) {
             return Err(cut_short(gap, None));
@@ -196,13 +197,14 @@ impl Recovery<'_> {
                     "RECOVERY_FAILED",
                     "the tenant had no database on this group at that time",
                 ),
-                None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database of this tenant"),
+                None => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no database for this tenant"),
             });
         }
         Ok(Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings })
     }
 
-    /// Lists the archive. If this server writes it, first archives a commit that is later than the target.
+    /// Lists the archive. If this server writes the archive, it first archives a commit that is later than the target,
+    /// because replay can stop at the target only if a later commit exists.
     async fn list(&self) -> Result<Listing, Error> {
         if !self.is_own {
             return self.pgbackrest.list().await;
@@ -249,12 +251,13 @@ impl Recovery<'_> {
         }
     }
 
-    /// Reads the WAL around the position at which a replay to a time has stopped.
+    /// Checks for jumps of the server's clock near the target time. Reads the WAL around the position where replay
+    /// stopped.
     async fn check_clock(&self, slot: &Slot, listing: &Listing, run: &Run) -> Result<Check, Error> {
         let Some(target) = self.target else {
             return Ok(Check::default());
         };
-        self.progress.begin("checking the WAL's times", 0, "segments");
+        self.progress.begin("checking the timestamps in the WAL", 0, "segments");
         let mut check = Check::new(target.as_microsecond(), slot.replayed_lsn, slot.last_commit);
         for segment in run.starting_near(&listing.history, slot.replayed_lsn, clock::SEGMENTS_BEFORE) {
             if !check.wants_segment() {
@@ -274,13 +277,13 @@ impl Recovery<'_> {
         let mut bases = runs.flat_map(|run| run.bases.iter().map(move |base| (run, base)));
         let found = bases
             .rfind(|(_, base)| self.target.is_none_or(|target| base.usable_from <= target.as_microsecond()));
-        found.ok_or_else(|| wal_missing("no base backup from before that time is in the store with its WAL"))
+        found.ok_or_else(|| wal_missing("the store has no usable base backup from before that time"))
     }
 
     /// Restores `base`, and replays the WAL up to `stop`.
     ///
-    /// Normally only the tenant's databases are restored. A lost group's archive that is replayed to its end is
-    /// restored in full, so that all of its tenants can share one scratch server.
+    /// Normally only the tenant's databases are restored. But if a lost group's archive is replayed to its end, all
+    /// databases are restored, so that the group's tenants can share one scratch server.
     async fn restore_and_replay(
         &self,
         slot: &mut Slot,
@@ -292,15 +295,16 @@ impl Recovery<'_> {
         let mut only = Vec::new();
         if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
             only = self.pgbackrest.databases(base).await?;
-            // Match by prefix, since a side database may have been renamed since the backup. Include the canary,
+            // Match by prefix, to include the side databases that restores and moves load. A side database may have
+            // been renamed to the tenant's database after the backup. Also include the unused canary database,
             // because an empty list would restore all databases.
             only.retain(|name| name.starts_with(database) || name == CANARY);
         }
         loop {
             slot.stop(self.host).await?;
             if let Err(error) = self.restore(base, &only).await {
-                // A base backup lists a database that was dropped while it ran, such as a drill's,
-                // but has no files for it.
+                // A database may be dropped while a base backup runs, for example by a restore drill. The backup then
+                // lists the database but has no files for it. Retry without that database.
                 let (message, before) = (error.to_string(), only.len());
                 only.retain(|name| {
                     !message.contains(&format!("database to include '{name}' does not exist"))
@@ -356,12 +360,13 @@ fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
 }
 
 fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
-    // Replay stops only at a commit that is later than its target.
+    // Replay stops only at a commit that is later than its target. So the latest usable target is one microsecond
+    // before the last commit.
     let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
     let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
     let why = format!(
-        "{gap} is not in the store, although later segments are; put it back, restore a backup \
-         (for a lost group, add --from-backups), or give up what follows it with --time {latest}"
+        "{gap} is not in the store, although later segments are. Put the missing file back, restore a backup \
+         (for a lost group, add --from-backups), or give up the later commits with --time {latest}"
     );
     Error::permanent("WAL_MISSING", why)
 }
@@ -375,7 +380,7 @@ async fn watch_disk(host: &Host) -> Error {
     loop {
         if let Some(free) = disk::low_space(&scratch::folder(host)) {
             let why = format!(
-                "the recovery was stopped with {} MiB free on PostgreSQL's disk; it needs space for a scratch server",
+                "the recovery was stopped with {} MiB free on PostgreSQL's disk; the scratch server needs more space",
                 free >> 20
             );
             return Error::permanent("NO_SPACE", why);

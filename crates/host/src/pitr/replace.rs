@@ -12,25 +12,27 @@ use crate::handle::Host;
 use crate::installation::auto_conf::AUTO_CONF;
 use crate::installation::logs::is_log_name;
 
-/// Stops PostgreSQL and swaps the directories. The former one is kept in the work folder, since an operator may have
-/// made roles or settings there.
+/// Stops PostgreSQL and swaps the directories. The former data directory is kept in the work folder, because it may
+/// hold roles or settings that an operator created.
 ///
 /// If the agent dies between the two renames, its next start creates an empty instance. The retried step then replaces
 /// that instance.
 pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(), Error> {
     let _lifecycle = host.supervisor().lifecycle_lock.lock().await;
     host.postmaster().shut_down().await?;
-    // A postmaster removes its pid file a moment before it exits.
+    // `shut_down` returns when the pid file is gone, but the postmaster may run a moment longer. Make sure that no
+    // process is left.
     host.postmaster().kill().await?;
     let _files = host.config_files().lock().await;
     let data_dir = host.installation().real_data_dir();
-    // The backup may be of a server that an earlier release created, which ran with `wal_level = logical`.
+    // The backup may come from a server that an earlier release created. Such servers ran with `wal_level = logical`,
+    // so keep that level.
     host.tuning().keep_logical_wal(restored)?;
     if host.installation().has_data() {
         let own_settings = read_if_there(&data_dir.join(AUTO_CONF))?.unwrap_or_default();
         host.installation().write_owned(&restored.join(AUTO_CONF), &own_settings)?;
         if let Err(error) = link_logs(host, &data_dir.join("log"), &restored.join("log")) {
-            warn!(%error, "PostgreSQL's log stays in the former data directory, and the audit may report a gap");
+            warn!(%error, "PostgreSQL's log stays in the former data directory, and the audit log may have a gap");
         }
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         let kept = host.installation().work_folder().join(format!("before-recovery-{now}"));
@@ -47,7 +49,7 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.config_files().configure()
 }
 
-/// Links this member's log files into the new directory, because the audit collector has not read their end yet.
+/// Links this member's log files into the new directory, because the audit collector has not finished reading them.
 fn link_logs(host: &Host, from: &Path, to: &Path) -> io::Result<()> {
     host.installation().make_owned_folder(to, 0o700)?;
     for file in fs::read_dir(from)? {
@@ -59,7 +61,7 @@ fn link_logs(host: &Host, from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a data directory that another agent ran before. Safe to repeat.
+/// Starts PostgreSQL on a data directory that belonged to another agent. Safe to repeat.
 pub(super) async fn start_replaced(host: &Host) -> Result<(), Error> {
     {
         let _files = host.config_files().lock().await;

@@ -28,7 +28,8 @@ use crate::installation::quote_setting;
 
 const POLL: Duration = Duration::from_millis(100);
 const CLEAN_EVERY: Duration = Duration::from_secs(1);
-/// How long a lost group's recovered instance is kept for the restore of its next tenant.
+/// How long a scratch server with a lost group's data is kept, so that the restore of the group's next tenant can
+/// reuse it.
 const KEEP_FOR: Duration = Duration::from_secs(300);
 const LOG_TAIL_BYTES: u64 = 64 << 10;
 /// The port is used only in the socket's file name.
@@ -41,7 +42,8 @@ const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp
 /// pipe, so the server also stops if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
 
-/// Hot standby is off, so recovery needs none of the original server's limits, and accepts no session until it ends.
+/// Hot standby is off, so limits such as `max_connections` may be lower than on the original server. It also means
+/// that the server accepts no session until recovery ends.
 const SETTINGS: &str = "listen_addresses = ''\n\
     hot_standby = off\n\
     archive_mode = off\n\
@@ -58,15 +60,16 @@ const SETTINGS: &str = "listen_addresses = ''\n\
 /// The state of the host's scratch server. A host runs only one at a time.
 #[derive(Default)]
 pub struct Slot {
-    /// False at first: an earlier agent may have left files.
+    /// Whether the scratch folder is known to be removed. False at first, because an earlier agent process may have
+    /// left files.
     is_clean: bool,
     process: Option<(Child, Option<ChildStdin>)>,
     /// When the last replayed transaction ended, in microseconds since the Unix epoch.
     pub(super) last_commit: Option<i64>,
     /// The end of the last replayed record.
     pub(super) replayed_lsn: u64,
-    /// Set if the server holds all databases of a repository: the repository, the last replayed segment,
-    /// and the last use.
+    /// Set if the server holds all databases of a repository. The fields are the repository, the last replayed
+    /// segment, and the time of the server's last use.
     pub complete: Option<(String, Segment, Instant)>,
 }
 
@@ -74,7 +77,7 @@ pub struct Slot {
 pub enum Failure {
     /// The WAL ends before the target.
     TargetNotReached,
-    /// Replay crashed, as it can when databases were left out.
+    /// Replay crashed. That can happen when only some of the databases were restored.
     Panic(String),
     Other(Error),
 }
@@ -97,7 +100,8 @@ pub(super) fn server(host: &Host) -> Server {
     host.server().copy_at(Transport::Socket(socket_dir(host)), PORT)
 }
 
-/// Removes the scratch server once no step uses it. It holds other tenants' data too.
+/// Removes the scratch server once no step uses it. The server must not stay around, because it also holds other
+/// tenants' data.
 pub(super) async fn clean_up(host: Host, slot: Arc<tokio::sync::Mutex<Slot>>) {
     let mut is_failing = false;
     loop {
@@ -138,7 +142,7 @@ impl Slot {
         remove(&data_dir(host)).await
     }
 
-    /// Stops the server cleanly and flushes its data directory, which it wrote without `fsync`.
+    /// Stops the server cleanly, and then flushes its data directory, because the server ran without `fsync`.
     pub(super) async fn shut_down(&mut self, host: &Host, progress: &Progress) -> Result<(), Error> {
         let failed = |what: &str| Error::retry("RECOVERY_FAILED", format!("the restored server {what}"));
         let Some((child, _)) = &mut self.process else {
@@ -154,7 +158,7 @@ impl Slot {
         progress.keep_alive();
         let mut sync = host.installation().command("initdb");
         sync.arg("--sync-only").arg(std::path::absolute(data_dir(host))?);
-        // The sync prints no progress, and flushes thousands of files one by one.
+        // The sync flushes thousands of files one by one and prints no progress, so keep the step alive meanwhile.
         let mut syncing = pin!(sync.kill_on_drop(true).output());
         let synced = loop {
             match tokio::time::timeout(POLL, &mut syncing).await {
@@ -175,7 +179,7 @@ impl Slot {
         self.process.as_mut().is_some_and(|(child, _)| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Starts the restored data directory, and waits until it has replayed a timeline up to `stop`.
+    /// Starts PostgreSQL on the restored data directory, and waits until it has replayed `timeline` up to `stop`.
     pub async fn replay(
         &mut self,
         host: &Host,
@@ -189,9 +193,11 @@ impl Slot {
         self.start(host, progress).await
     }
 
-    /// Repairs unlogged sequences by a checkpoint and a crash. Replay ends by resetting unlogged relations from their
-    /// init forks on disk, but it has not flushed the forks of sequences that the WAL created, so those become
-    /// unreadable. The checkpoint flushes the forks, and crash recovery resets the sequences again.
+    /// Repairs unlogged sequences with a checkpoint and a crash.
+    ///
+    /// At the end of replay, PostgreSQL resets unlogged relations from their init forks on disk. If a sequence was
+    /// created during replay, its init fork has not been flushed yet, so the reset makes the sequence unreadable. The
+    /// checkpoint flushes the init forks, and crash recovery then resets the sequences again.
     async fn checkpoint_and_crash(&mut self, host: &Host, progress: &Progress) -> Result<(), Error> {
         let mut session = connect(&server(host).bulk_options("ctl_agent", "postgres")).await?;
         let (last_commit, lsn): (_, i64) = sqlx::query_as(REPLAYED).fetch_one(&mut session).await?;

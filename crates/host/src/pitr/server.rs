@@ -1,4 +1,5 @@
-//! The steps `restore_server` and `replace_server`, which replace this host's server with a lost group's.
+//! The steps `restore_server` and `replace_server`, which replace this host's server with the restored server of a
+//! lost group.
 //!
 //! ```text
 //! scratch server ─► logins disabled, other databases dropped ─► shut down ─► `restored` ─► the data directory
@@ -31,21 +32,24 @@ use crate::handle::Host;
 use crate::mode::Mode;
 use crate::outcome::{Outcome, Proof, StepResult};
 
-/// A file in a restored data directory. It holds its format, the restore's id, the data's time, and a line per warning.
+/// A file in a restored data directory. It holds a format version, the restore's id, the time that replay reached, and
+/// one line per warning.
 const MARKER: &str = "reeve_restored";
-/// How long the isolation check leaves restored databases alone after the last one was adopted.
+/// How long the isolation check skips the restored databases that still wait for `adopt_database`. Each adoption
+/// restarts this timeout.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The databases that are named after a tenant and are not in `$1`.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}(_(new|old)_[0-9a-f]{16})?$' \
     AND datname <> ALL ($1)";
-/// Tenants' roles, and whether to keep each: it belongs to a tenant in `$1`, and is not a restore's temporary role.
+/// All tenants' roles, and whether to keep each role. A role is kept if it belongs to a tenant in `$1` and is not a
+/// restore's temporary role.
 const ROLES: &str = "SELECT rolname::text, left(rolname, 14) = ANY ($1) AND rolname !~ '_new_' FROM pg_roles \
     WHERE rolname ~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|read|login|r[ow][0-9a-f]{12}|new_[0-9a-f]{16}))?$'";
 const DATABASES_WITH_DATA: &str = "SELECT datname::text FROM pg_database \
     WHERE datname NOT IN ('postgres', 'template0', 'template1', $1) AND NOT starts_with(datname, $2) ORDER BY 1";
 
-/// Tenants whose databases came with the server, and that the registry has not placed here yet.
+/// The tenants whose databases are on the restored server, but which the registry has not assigned to this group yet.
 #[derive(Default)]
 pub(super) struct Arrivals {
     tenants: BTreeSet<TenantId>,
@@ -67,7 +71,7 @@ impl Pitr {
         if std::fs::read_dir(data_dir.join("pg_tblspc"))?.next().is_some() {
             return Err(unsupported("the lost server has a tablespace; recover it with --logical"));
         }
-        progress.begin("removing what no tenant needs", 0, "");
+        progress.begin("removing unneeded databases and roles", 0, "");
         let dropped = keep_only(&recovered.server, &order.tenant_ids, progress).await?;
         progress.begin("writing the server to disk", 0, "");
         recovered.slot.shut_down(host, progress).await?;
@@ -109,7 +113,8 @@ impl Pitr {
         }))
     }
 
-    /// Returns the time of the data. Only an error from before the replacement is permanent.
+    /// Replaces the server, and returns the time that the data was restored to. Once the replacement has begun, every
+    /// error is retryable.
     async fn replace(&self, order: &RestoreServer) -> Result<i64, Error> {
         let (host, restored) = (&self.host, restored_dir(&self.host));
         let in_place = reached(&host.settings().data_dir, order).map(|found| found.time);
@@ -125,7 +130,7 @@ impl Pitr {
             until: Some(Instant::now() + ADOPTION_TIMEOUT),
         };
         let replaced = async {
-            // The change of mode stops the tasks that hold state about the former server, such as its archiver.
+            // Changing the mode stops the tasks that hold state about the former server, such as the archiving task.
             host.set_mode(Mode::Closed).await?;
             wal::stop_archiving(host);
             if in_place.is_none() {
@@ -166,8 +171,8 @@ fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     Some(Reached { time: lines.next()?.parse().ok()?, warnings: lines.map(str::to_owned).collect() })
 }
 
-/// Refuses a server that has data or a standby.
-/// The registry cannot check that: it does not know an operator's databases.
+/// Refuses to replace a server that has data or a standby. The agent makes this check, because the registry does not
+/// know about databases that an operator created.
 async fn check_replaceable(host: &Host) -> Result<(), Error> {
     let query = sqlx::query_scalar(DATABASES_WITH_DATA).bind(CANARY);
     let databases: Vec<String> = query.bind(shadow_id().to_string()).fetch_all(host.server()).await?;
@@ -184,7 +189,8 @@ async fn check_replaceable(host: &Host) -> Result<(), Error> {
 
 /// Disables all tenants' logins, and drops other tenants' databases and roles. Returns the number of dropped databases.
 ///
-/// The archive may be from before a tenant was deleted, had moved away or had its password changed.
+/// This is needed because the archive may be out of date. Since it was written, a tenant may have been deleted, moved
+/// to another group, or given a new password.
 async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> Result<usize, Error> {
     let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
     let others = sqlx::query_scalar(OTHER_DATABASES).bind(tenants);

@@ -30,7 +30,7 @@ impl Pitr {
             password: "test".to_owned(),
             ..Default::default()
         };
-        // Remove what is left if the agent was restarted during an earlier attempt.
+        // An earlier attempt may have left files behind, if the agent was restarted during it.
         self.remove_test_repository(store, name).await?;
         let pgbackrest = PgBackRest::configure(host, &repository, self.test_folder(name)).await?;
         writer::make_folders(host, store, &repository)?;
@@ -46,13 +46,15 @@ impl Pitr {
                 return Err(archive_error(format!("pgBackRest needs symbolic links: {why}")));
             }
         }
-        // pgBackRest requires `stop` before `stanza-delete`. It affects only the test's own lock folder.
+        // pgBackRest requires `stop` before `stanza-delete`. This `stop` does not affect real archiving, because the
+        // test has its own lock folder.
         pgbackrest.run(&["stop"]).await?;
         pgbackrest.run(&["stanza-delete", "--force"]).await?;
         Ok(None)
     }
 
-    /// Whether PostgreSQL's user can write to another member's test repository, as it must be able to after a failover.
+    /// Whether PostgreSQL's user can write to another member's test repository. After a failover, this member must
+    /// write to the repository that the former primary created.
     pub async fn can_take_over(&self, store: &Store, name: &str) -> bool {
         let folder = store.folder().map(|root| root.join(ROOT).join(name));
         let Some(folder) = folder.filter(|folder| folder.exists()) else {

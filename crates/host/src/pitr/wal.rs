@@ -1,4 +1,4 @@
-//! PostgreSQL's side of archiving: its settings, the file that turns it on, and sending the newest commits on demand.
+//! Turns PostgreSQL's WAL archiving on and off, and makes PostgreSQL archive its newest commits on demand.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,12 +15,14 @@ use crate::handle::Host;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Writes a commit record. It only takes a transaction id, so the commit waits for no standby.
+/// Writes a commit record. The transaction only takes an id and changes no data, so its commit does not wait for a
+/// standby.
 const COMMIT: &str =
     "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM pg_current_xact_id()";
 /// The current snapshot, which changes whenever a writing transaction ends.
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
-/// Whether archiving has failed, or done nothing for two minutes, since the later of its last success and `$1`.
+/// Whether archiving is stalled. `since` is the time of the last success, or `$1` if that is later. Archiving is
+/// stalled if it has failed after `since`, or if `since` is more than two minutes ago.
 const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
     FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
 
@@ -39,7 +41,7 @@ pub(super) fn is_on(host: &Host) -> bool {
     switches(host).iter().any(|path| path.exists())
 }
 
-/// From now on PostgreSQL discards finished WAL segments as if it had archived them.
+/// Turns archiving off. PostgreSQL then discards finished WAL segments as if it had archived them.
 pub(crate) fn stop_archiving(host: &Host) {
     for path in switches(host) {
         match fs::remove_file(path) {
@@ -59,10 +61,11 @@ fn names(switch: &Path, repository: &str) -> bool {
     fs::read(switch).is_ok_and(|name| name == repository.as_bytes())
 }
 
-/// A commit at the end of a finished segment. Recovery can stop at a time only if a later commit is in the archive.
+/// A commit that the agent writes just before it switches to a new WAL segment. Recovery can stop at a given time only
+/// if a later commit is in the archive, and a mark provides that commit.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
-    /// Just before the commit, in microseconds since the Unix epoch.
+    /// The time just before the commit, in microseconds since the Unix epoch.
     pub(super) time: i64,
     pub(super) segment: Segment,
     snapshot: String,

@@ -1,4 +1,5 @@
-//! Keeps one repository up to date: creates it, has the newest commits archived, lists it and takes base backups.
+//! Keeps one repository up to date. The writer creates the repository, makes PostgreSQL archive its newest commits,
+//! lists the repository's contents, and takes base backups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,13 +30,15 @@ use crate::store;
 /// How often a [`Mark`] is archived while there are commits. A lost group loses at most the commits of this interval,
 /// plus one tick and the time of an upload.
 const MARK_EVERY: Duration = Duration::from_secs(50);
-/// The interval in an idle group. It is longer because each mark uses a segment, which standbys receive in full.
+/// The interval between marks in an idle group. It is longer because each mark uses up a WAL segment, and the standbys
+/// receive the entire segment.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
 /// How long a change of repository waits for the last WAL to reach the old repository. WAL that is not archived by
 /// then goes to the new repository.
 const FINISH_WAIT: Duration = Duration::from_secs(60);
-/// The same wait if both repositories are in one store. It is longer, because an outage may have left a backlog.
+/// Replaces `FINISH_WAIT` if both repositories are in the same store. It is longer, because an outage of the store may
+/// have left a backlog.
 const BACKLOG_WAIT: Duration = Duration::from_secs(900);
 const LIST_EVERY: Duration = Duration::from_secs(300);
 const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -56,7 +59,7 @@ pub(super) struct Writer {
     listed: Option<Instant>,
     /// The time of the last commit before each gap, keyed by the last segment before the gap.
     gap_times: BTreeMap<Segment, Option<i64>>,
-    /// Dropping it stops the backup.
+    /// The running base backup, if any. Dropping the set stops the backup.
     backup: JoinSet<Result<(), Error>>,
     backup_pause: Backoff,
     backup_error: Option<Error>,
@@ -93,8 +96,8 @@ impl Writer {
         }
     }
 
-    /// The report for the registry. `None` until an existing archive has been listed, unless there is an error.
-    /// An empty report would clear the error that the registry has on record.
+    /// The report for the registry. Returns `None` if there is no error and the existing archive has not been listed
+    /// yet. The report would then be empty, and would clear the error that the registry has on record.
     pub(super) fn report(&self) -> Option<WalArchiveReport> {
         let error = self.error.as_ref().or(self.backup_error.as_ref());
         (error.is_some() || self.archive() != keep::Archive::NotListed).then(|| WalArchiveReport {
@@ -111,14 +114,15 @@ impl Writer {
     /// Archives the last commits before the group changes its repository,
     /// and returns the old repository's final report.
     pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
-        // A new repository in the same store means a new WAL key, which takes effect only once its key ring has been
-        // written to the store. An outage of the store delays that, so one may have just ended and left a backlog.
+        // A new repository in the same store means that the WAL key has changed. A new key takes effect only after
+        // its key ring has been written to the store, and an outage of the store delays that write. So an outage may
+        // have just ended, and left a backlog that needs the longer wait.
         let wait = match next.is_some_and(|next| next.store == self.repository.store) {
             true => BACKLOG_WAIT,
             false if self.error.is_none() => FINISH_WAIT,
             false => return None,
         };
-        // List first, which archives the segments that a former primary left unarchived.
+        // List the repository first, because listing also archives the segments that a former primary left unarchived.
         let deadline = Instant::now() + wait;
         while self.archive() == keep::Archive::NotListed && Instant::now() < deadline {
             self.advance().await.ok()?;
@@ -137,14 +141,15 @@ impl Writer {
         self.report()
     }
 
-    /// Does what is due. A base backup goes on in the background.
+    /// Writes a mark, lists the repository and starts a base backup, each when it is due. The base backup continues in
+    /// the background.
     pub(super) async fn tick(&mut self) {
         let error = match backlog::fault(&self.host).await {
-            // Report a new fault at once, because a call to a hung store takes long to fail.
+            // Report a new fault at once, because a call to a hung store takes a long time to fail.
             Some(fault) if self.error.is_none() => Some(fault),
             fault => self.advance().await.err().or(fault),
         };
-        // Another alert reports a server that is down.
+        // PostgreSQL is down. A different alert covers that, so do not report an archiving error.
         if error.as_ref().is_some_and(|error| error.code() == "CONNECTION" || error.code().starts_with("57P"))
         {
             return;
@@ -171,7 +176,8 @@ impl Writer {
         let Some(mark) = self.mark(&pgbackrest).await? else {
             return Ok(());
         };
-        // A backup ends by expiring older ones, and a listing meanwhile would find gaps.
+        // Do not list while a backup runs. A backup ends by deleting expired backups and WAL, and a listing at that
+        // moment would find gaps.
         if self.backup.is_empty() && self.listed.is_none_or(|at| at.elapsed() >= LIST_EVERY) {
             let listing = pgbackrest.list_own(mark.segment).await?;
             let now = jiff::Timestamp::now().as_microsecond();
@@ -192,7 +198,7 @@ impl Writer {
     }
 
     async fn prepare(&mut self) -> Result<PgBackRest, Error> {
-        // A running base backup would wait for WAL that has been discarded.
+        // Stop any running base backup. Archiving was off, so the backup would wait for WAL that has been discarded.
         self.backup = JoinSet::new();
         let host = &self.host;
         let pgbackrest =
@@ -238,7 +244,9 @@ impl Writer {
                 (self.pending, self.archived) = (None, Some((pending, Instant::now())));
             } else if pending.is_stalled(host).await? {
                 pgbackrest.check().await?;
-                return Err(archive_error("archive_command fails or hangs; PostgreSQL's log has its output"));
+                return Err(archive_error(
+                    "archive_command fails or hangs; see its output in PostgreSQL's log",
+                ));
             }
         }
         Ok(self.archived.as_ref().map(|(mark, _)| mark.clone()))
@@ -267,7 +275,8 @@ impl Writer {
             }));
         }
         let growing = runs.last().filter(|run| run.gap.is_none());
-        // Nothing can be done about an old gap, so its alert ends a day after the base backup that follows it.
+        // An old gap cannot be repaired. So stop reporting a gap one day after the next base backup, which ends its
+        // alert.
         let is_old =
             growing.and_then(|run| run.bases.first()).is_some_and(|base| now - base.usable_from > DAY_MICROS);
         let missing = listing.continuity.missing.last().filter(|_| !is_old);
@@ -303,7 +312,8 @@ impl Writer {
                 let pause = self.backup_pause.note(Instant::now());
                 warn!(%error, retry_in = ?pause, "the base backup failed");
                 self.backup_error = Some(error);
-                // The next listing starts the next attempt.
+                // Each listing starts a backup if one is due. So schedule the retry by making the next listing due
+                // after `pause`.
                 self.listed = (Instant::now() + pause).checked_sub(LIST_EVERY);
             }
             None => {}
@@ -314,7 +324,8 @@ impl Writer {
 /// Prepares a folder store for a new repository.
 pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepository) -> Result<(), Error> {
     if let Some(root) = store.folder() {
-        // Create the folders here, because PostgreSQL's user may not be allowed to. If this fails, pgBackRest says why.
+        // The agent creates the folders, because PostgreSQL's user may lack the permission. An error is ignored here,
+        // because pgBackRest then fails and reports the cause.
         for (name, mode) in [(ROOT.to_owned(), 0o755), (config::folder_of(repository)?, 0o750)] {
             if !root.join(&name).exists() {
                 let _ = host.installation().make_owned_folder(&root.join(name), mode);
@@ -338,8 +349,8 @@ fn backup_pause() -> Backoff {
     Backoff::between(BACKUP_PAUSE_MIN, BACKUP_PAUSE_MAX)
 }
 
-/// The type of base backup that is due: full each week, differential each day. `usable` is the newest backup that
-/// can be recovered up to the present; without one, a backup is due at once.
+/// The type of base backup that is due: full each week, differential each day. `usable` is the newest backup that can
+/// be recovered up to the present. If there is no such backup, a new backup is due at once.
 fn due_backup(all: &[Base], usable: Option<&Base>, keep_days: u32, now: i64) -> Option<&'static str> {
     let is_within = |base: &Base, days: u32| now - base.usable_from < i64::from(days) * DAY_MICROS;
     if usable.is_some_and(|base| is_within(base, 1)) {
@@ -354,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base_backups_are_daily_and_follow_a_gap_at_once() {
+    fn a_base_backup_is_due_daily_and_immediately_after_a_gap() {
         let full = Base {
             label: String::new(),
             is_full: true,

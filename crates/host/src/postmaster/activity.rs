@@ -1,4 +1,5 @@
-//! Detects whether a start, a promotion or a shutdown still advances. PostgreSQL accepts no query meanwhile.
+//! Detects whether a start, a promotion or a shutdown is still making progress. The check reads `/proc`, because
+//! PostgreSQL accepts no queries in those phases.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +11,7 @@ use super::Postmaster;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// What an instance's processes were seen to do since a wait began.
+/// The activity of an instance's processes since the agent began to wait.
 pub(crate) struct Activity {
     /// The states seen so far. Only a new state is progress, so repeating a failed attempt does not count.
     seen: BTreeSet<String>,
@@ -23,7 +24,7 @@ impl Activity {
         Activity { seen: BTreeSet::new(), advanced_at: Instant::now(), checked_at: Instant::now() }
     }
 
-    /// For how long the instance has not replayed, sent or archived WAL, nor written a checkpoint. Cheap to poll.
+    /// The time since the instance last replayed, sent or archived WAL, or wrote checkpoint data. Cheap to poll.
     pub(crate) fn idle_for(&mut self, postmaster: &Postmaster) -> Duration {
         if self.checked_at.elapsed() >= CHECK_EVERY {
             self.checked_at = Instant::now();
@@ -70,14 +71,14 @@ fn state_of(pid: i32) -> Option<String> {
 }
 
 /// A string that changes when the process makes progress. For most processes that is the title, which names a WAL
-/// position. The checkpointer's title does not, so its writes and flushes are counted.
+/// position. The checkpointer's title has no position, so its state is built from its counts of writes and flushes.
 fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
     let line = |text: &str, name: &str| Some(text.lines().find(|line| line.starts_with(name))?.to_owned());
     match title.split([' ', '\0']).next()? {
         "startup" | "walsender" | "archiver" => Some(title),
         "checkpointer" => {
-            // Each flush adds a context switch. Count switches only during a flush, because the checkpointer also makes
-            // them while it merely polls a hung standby.
+            // Each flush causes a context switch, so a growing count of switches shows progress. Use the count only
+            // during a flush, because it also grows while the checkpointer merely polls a hung standby.
             let status = read("status");
             let is_flushing = ["State:\tD", "State:\tt"].iter().any(|state| status.contains(state));
             let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpointer_that_flushes_slowly_advances_and_one_that_polls_does_not() {
+    fn a_checkpointer_makes_progress_when_it_flushes_but_not_when_it_polls() {
         let state = |state: char, waits: u32| {
             let files = |_: &str| format!("wchar: 1\nState:\t{state}\nvoluntary_ctxt_switches:\t{waits}\n");
             super::state("checkpointer ".to_owned(), files)

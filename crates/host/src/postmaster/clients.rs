@@ -1,4 +1,4 @@
-//! Ends the sessions that could still write after the instance was closed.
+//! Ends the sessions that could still write after the instance has changed to `Mode::Closed`.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::process_title::ProcessTitle;
 
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
-/// How long to wait for signalled sessions to exit. Even a session that has not exited runs no further statement.
+/// How long to wait for signalled sessions to exit. A short wait is enough, because a signalled session runs no
+/// further statement even if it has not exited yet.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(50);
@@ -24,8 +25,8 @@ const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT I
 impl Postmaster {
     /// Ends all clients' sessions, and returns once they are gone.
     ///
-    /// Open `session` after the change to `Mode::Closed`. Every process that started under the earlier HBA rules then
-    /// already exists, and so is found.
+    /// The caller must open `session` after the change to `Mode::Closed`. By then, every backend that uses the earlier
+    /// HBA rules has already started, so this function finds all of them.
     pub(crate) async fn end_client_sessions(&self, session: &mut PgConnection) -> Result<(), Error> {
         let (mut pids, mut is_first) = (self.processes()?, true);
         loop {
@@ -36,7 +37,7 @@ impl Postmaster {
             if pids.is_empty() {
                 return Ok(());
             }
-            // The agent's own new sessions get a moment to log in.
+            // Terminate nothing in the first round. A session of the agent looks like a client until it has logged in.
             if !std::mem::take(&mut is_first) {
                 for pid in &pids {
                     if let Err(error) = self.terminate(*pid) {
@@ -50,7 +51,7 @@ impl Postmaster {
 
     /// Ends tenants' sessions and dumps by signal, which also works when PostgreSQL accepts no connection.
     pub(crate) async fn end_tenant_sessions(&self) {
-        // A dump on a standby can hold up its replay, and with it a failover.
+        // A dump on a standby can block WAL replay, which would delay a failover.
         let must_end = |pid: &i32| ProcessTitle::of(*pid).is_some_and(|t| t.is_tenants() || t.is_dump());
         let mut sessions = self.children().unwrap_or_default();
         sessions.retain(must_end);

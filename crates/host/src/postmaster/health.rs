@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// Returns the first missing file that a login or a recovery needs, and whether a setting makes sessions read-only.
-/// A database with a limit of -2 is being dropped; 1663 is the default tablespace.
+/// `datconnlimit = -2` marks a database that is being dropped. 1663 is the OID of the default tablespace.
 const CHECK: &str = "SELECT (SELECT path FROM ( \
         SELECT 'base/' || oid || '/' || file FROM pg_database, unnest(ARRAY['PG_VERSION', 'pg_filenode.map']) AS file \
         WHERE datconnlimit <> -2 AND dattablespace = 1663 \
@@ -81,7 +81,7 @@ async fn log_in(server: &Server) -> Result<Result<(), Fault>, Error> {
     session.close().await?;
     Ok(match found {
         (Some(path), _) => Err(Fault::Broken(format!(
-            "{path} is missing from its data directory; run `reeve group reinit` once this member is a standby"
+            "{path} is missing from the data directory; run `reeve group reinit` once this member is a standby"
         ))),
         (None, true) => Err(Fault::Broken(
             "default_transaction_read_only is on; run ALTER SYSTEM RESET for it".to_owned(),
@@ -93,7 +93,7 @@ async fn log_in(server: &Server) -> Result<Result<(), Fault>, Error> {
 fn classify(error: &Error) -> Result<(), Fault> {
     match error.code() {
         _ if error.is_full() => Ok(()),
-        // No answer, no memory, a timeout, or a start or stop that has just begun.
+        // PostgreSQL did not answer, ran out of memory, timed out, or has just begun to start or stop.
         "CONNECTION" | "53200" | "57014" | "57P01" | "57P03" => Err(Fault::Silent),
         _ => Err(Fault::Broken(format!("a new session fails: {error}"))),
     }

@@ -37,7 +37,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(30);
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// What is known of the postmaster, and when it may be started again.
+/// The postmaster's last known phase, and when it may be started again.
 pub(crate) struct RestartState {
     pub(crate) phase: Phase,
     pub(crate) backoff: Backoff,
@@ -48,7 +48,7 @@ pub(crate) struct RestartState {
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Phase {
     Down,
-    /// Started by this agent; it has not accepted a connection yet.
+    /// This agent has started the postmaster, which has not accepted a connection yet.
     Starting(u32),
     Running(i32),
 }
@@ -74,12 +74,13 @@ fn is(pid: i32, what: &str) -> bool {
 pub struct Postmaster {
     installation: Arc<Installation>,
     tuning: Arc<Tuning>,
-    /// The postmaster that this agent process started. An adopted one is not its child.
+    /// The postmaster that this agent process started. An adopted postmaster is not stored here, because it is not a
+    /// child of this process.
     pub(crate) child: Mutex<Option<Child>>,
     pub(crate) restarts: Mutex<RestartState>,
     /// The agent is shutting down, so nothing starts PostgreSQL again.
     pub(crate) stopping: AtomicBool,
-    /// How often this agent process has started PostgreSQL.
+    /// How many times this agent process has started PostgreSQL.
     pub(crate) starts: AtomicU32,
     programs: Mutex<Option<programs::Programs>>,
     tasks: Tasks,
@@ -108,7 +109,7 @@ impl Postmaster {
         command.arg("-D").arg(data).args(options);
         command.args(self.tuning.options_for_logical_slots());
         command.stdout(log.try_clone()?).stderr(log);
-        // A separate process group, so that a signal to the agent's group does not stop the database.
+        // Use a separate process group, so that a signal to the agent's process group does not stop PostgreSQL.
         command.process_group(0);
         let child = command.spawn()?;
         let pid = child.id().unwrap_or_default();
@@ -128,7 +129,8 @@ impl Postmaster {
         self.pid_and_state().is_some_and(is_active) && self.status().as_deref() == Some("ready")
     }
 
-    /// Whether `ensure_running` has nothing to do. A start that outlasted its timeout still needs one more call.
+    /// Whether PostgreSQL is ready and its start has been recorded, so that `ensure_running` has nothing to do. If a
+    /// start finished after its timeout, this stays false until `ensure_running` is called again.
     pub fn is_running(&self) -> bool {
         matches!(self.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
     }
@@ -155,10 +157,10 @@ impl Postmaster {
         (!matches!(state, 'Z' | 'X') && name.ends_with("(postgres")).then_some((pid, state))
     }
 
-    /// All children of the postmaster except the logger. A connecting backend is listed here long before a catalog
-    /// shows it.
+    /// All children of the postmaster except the logger. A connecting backend is listed here long before it appears in
+    /// `pg_stat_activity`.
     pub fn processes(&self) -> Result<Vec<i32>, Error> {
-        // No catalog ever shows the logger.
+        // The logger never appears in `pg_stat_activity`, so it would look like a backend that is still connecting.
         let all = self.children()?.into_iter();
         Ok(all.filter(|pid| !is(*pid, "logger")).collect())
     }
@@ -169,7 +171,8 @@ impl Postmaster {
         };
         let pid = pid.as_raw_nonzero();
         let list = || fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        // Read twice: a process that exits during a read can hide another one, which is unlikely to happen twice.
+        // If a child exits while the list is being read, another child can be missing from the list. So read the list
+        // twice: the same child is unlikely to be missed both times.
         let begun = list()? + &list()?;
         Ok(begun.split_whitespace().filter_map(|pid| pid.parse().ok()).collect())
     }
@@ -181,7 +184,7 @@ impl Postmaster {
         Ok(its)
     }
 
-    /// Has the postmaster read its files again.
+    /// Signals the postmaster to reload its configuration files.
     pub(crate) fn signal_reload(&self) -> Result<(), Error> {
         match self.pid() {
             Some(pid) => Ok(kill_process(pid, Signal::HUP).map_err(std::io::Error::from)?),
@@ -193,7 +196,7 @@ impl Postmaster {
         self.restarts.lock().backoff.is_due(Instant::now())
     }
 
-    /// Why the last start failed, unless one has succeeded since.
+    /// Why the last start failed. `None` once a later start has succeeded.
     pub(crate) fn start_error(&self) -> Option<Error> {
         let failure = self.restarts.lock().failure.clone();
         let advice = match self.is_auto_conf_rejected() {
@@ -262,7 +265,7 @@ impl Postmaster {
         Ok(())
     }
 
-    /// A fast shutdown.
+    /// Asks for a fast shutdown, and waits until it is complete.
     pub(crate) async fn shut_down(&self) -> Result<(), Error> {
         let Some(pid) = self.pid() else {
             return Ok(());
@@ -279,7 +282,7 @@ impl Postmaster {
         Ok(())
     }
 
-    /// How often this agent process has started PostgreSQL.
+    /// How many times this agent process has started PostgreSQL.
     pub fn starts(&self) -> u32 {
         self.starts.load(std::sync::atomic::Ordering::Relaxed)
     }
@@ -310,12 +313,13 @@ impl Postmaster {
         }
     }
 
-    /// An immediate shutdown, which acknowledges no waiting commit. Returns when no process is left.
+    /// Performs an immediate shutdown, so commits that are waiting for a standby are not acknowledged to their
+    /// clients. Returns when no process is left.
     pub(crate) async fn kill(&self) -> Result<(), Error> {
         self.restarts.lock().phase = Phase::Down;
         let is_starting = self.pid().is_none();
-        // Kill a just-spawned postmaster directly. `kill_postgres` finds processes by their working directory, and this
-        // one may not have changed into the data directory yet.
+        // Kill a just-spawned postmaster directly. `kill_postgres` finds processes by their working directory, and a
+        // new postmaster may not have changed into the data directory yet.
         if let Some(child) = self.child.lock().as_mut().filter(|_| is_starting) {
             let _ = child.start_kill();
         }

@@ -21,7 +21,8 @@ pub fn stop_orphan(data_dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The number in `postmaster.pid` may have been reused, so the process must be a `postgres` in this directory.
+/// The pid of the running postmaster. Another process may have reused the pid in `postmaster.pid`, so this checks that
+/// the process is named `postgres` and runs in `data_dir`.
 fn postmaster(data_dir: &Path) -> Option<Pid> {
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok().filter(|pid| *pid > 0)?;

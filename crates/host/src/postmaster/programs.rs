@@ -14,19 +14,20 @@ use super::Postmaster;
 
 /// An update counts as finished when the files have not changed for this long.
 const SETTLE: Duration = Duration::from_secs(4);
-/// Replaces `SETTLE` on a primary. It is longer, so that standbys that are updated at the same time report first.
+/// Replaces `SETTLE` on a primary. It is longer, so that if all members are updated at once, the standbys report their
+/// new programs first.
 const PRIMARY_SETTLE: Duration = Duration::from_secs(8);
 
-/// What is installed.
+/// A fingerprint of the installed program files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Files {
     /// The device and inode of `postgres`.
     server: (u64, u64),
-    /// When `postgres`, the folder of the programs and that of the libraries last changed.
+    /// The modification times of `postgres`, the bin directory and the library directory.
     modified: [Option<SystemTime>; 3],
 }
 
-/// What is known of one postmaster's programs.
+/// Tracks the program files while one postmaster runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Programs {
     pid: i32,
@@ -85,8 +86,8 @@ impl Postmaster {
     }
 }
 
-/// Also detects an update that was installed before the agent started. The agent must run as the postmaster's user, or
-/// have `CAP_SYS_PTRACE`.
+/// Whether the process's executable has been deleted. This detects even an update that was installed before the agent
+/// started. It works only if the agent runs as the postmaster's user, or has `CAP_SYS_PTRACE`.
 fn runs_deleted_file(pid: i32) -> bool {
     fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

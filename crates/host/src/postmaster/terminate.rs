@@ -11,9 +11,9 @@ use tracing::{Instrument, error};
 
 use super::Postmaster;
 
-/// Time for the backend to send its client the reason.
+/// How long the backend gets to send its client the termination message before the socket is closed.
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
-/// How long a backend whose socket cannot be closed gets to exit by itself.
+/// How long to wait for the backend to exit by itself if its socket cannot be closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's socket is among a backend's first file descriptors.
 const DESCRIPTORS_MAX: i32 = 64;
@@ -26,7 +26,8 @@ impl Postmaster {
         pidfd_send_signal(&process, Signal::TERM)?;
         let disconnect = async move {
             tokio::time::sleep(GRACE_PERIOD).await;
-            // The default seccomp profiles of containers refuse `pidfd_getfd`, also for a process that has exited.
+            // In a container, the default seccomp profile refuses `pidfd_getfd` even if the process has already
+            // exited. So a failure of `cut` matters only if the process keeps running.
             if let Err(error) = cut(&process)
                 && !exits_within(&process, EXIT_TIMEOUT).await
             {
@@ -55,7 +56,7 @@ fn cut(process: &OwnedFd) -> io::Result<()> {
             Err(Errno::SRCH) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
-        // The backend may also have inherited a socket to the system journal, which is not a network socket.
+        // Look for a network socket. The backend may also have inherited a Unix socket to the system journal.
         if line.peer_addr().is_ok() {
             return line.shutdown(Shutdown::Both);
         }

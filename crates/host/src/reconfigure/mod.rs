@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! desired ─► not protected? ─► `postgres -C` accepts it? ─► accepted ─► postgresql.conf ─► reload
-//! any start: accepted ─ fails ─► fewer of the changes ─ … ─► last good; the reverted values are rejected
+//! a start fails ─► revert some changes and retry ─ … ─► last good values; the reverted values are rejected
 //! ```
 
 mod restart;
@@ -34,7 +34,7 @@ pub async fn apply_config(host: &Host, desired: &Config, read_revision: Revision
     let _guard = host.supervisor().lifecycle_lock.lock().await;
     let tuning = host.tuning();
     let held = tuning.stored.lock().clone();
-    // A node that is behind the others may send an older copy.
+    // A registry node that lags behind the others may send an older version of the settings.
     if read_revision < held.read_revision || host.postmaster().stopping.load(Ordering::SeqCst) {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub async fn apply_config(host: &Host, desired: &Config, read_revision: Revision
     Ok(())
 }
 
-/// Has PostgreSQL check each new value, and stores the result.
+/// Asks PostgreSQL to check each new value, and stores the result.
 async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Result<(), Error> {
     let restart_only: Vec<String> = sqlx::query_scalar(RESTART_ONLY).fetch_all(host.server()).await?;
     host.tuning().settle_start();
@@ -70,7 +70,8 @@ async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Resul
     // Hold the lock so that the isolation check does not run between storing the settings and writing the file.
     let _files = host.hba().update_lock.lock().await;
     if stored.accepted.contains_key("wal_level") {
-        // A standby that joins later gets the group's settings only after its first start.
+        // A standby that joins later gets the group's settings only after its first start. So record the WAL level in
+        // the data directory, which the standby clones.
         host.tuning().keep_logical_wal(&host.installation().settings.data_dir)?;
     }
     host.tuning().store(stored)?;
@@ -78,7 +79,8 @@ async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Resul
     host.config_files().write_conf()
 }
 
-/// Why a value cannot be used. `postgres -C` parses its options, prints one setting and exits, without a server.
+/// Returns the reason why a value cannot be used, if any. The check runs `postgres -C`, which parses its options,
+/// prints one setting and exits without starting a server.
 async fn objection(host: &Host, name: &str, value: &str) -> Result<Option<String>, Error> {
     if let Err(refused) = check_setting(name, value) {
         return Ok(Some(refused.to_string()));
@@ -98,7 +100,8 @@ async fn objection(host: &Host, name: &str, value: &str) -> Result<Option<String
     }
 }
 
-/// Only a session can check a value that names something in the catalog, such as a text search configuration.
+/// Tries the value in a session. Only a session can check a value that names a catalog object, such as a text search
+/// configuration.
 async fn objection_of_session(host: &Host, name: &str, value: &str) -> Result<Option<String>, Error> {
     let Err(error) = sqlx::query(TRY_IN_SESSION).bind(name).bind(value).execute(host.server()).await else {
         return Ok(None);

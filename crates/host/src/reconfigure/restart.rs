@@ -11,7 +11,8 @@ use crate::mode::Mode;
 
 const POLL: Duration = Duration::from_millis(50);
 const HANDOFF_MAX: Duration = Duration::from_secs(120);
-/// How long a standby waits for lowered limits to arrive in its primary's WAL. The primary may never lower its own.
+/// Before a standby restarts with lower limits, such as `max_connections`, it waits this long for its primary's WAL to
+/// lower them too. The wait is bounded, because the primary may never lower its limits.
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Restarts PostgreSQL if its programs were replaced, or if its `wal_level` is too low for streams. Safe to repeat.
@@ -53,7 +54,8 @@ pub(super) async fn limits_to_lower(host: &Host) -> Result<Vec<&'static str>, Er
 }
 
 async fn end_postmaster(host: &Host, in_place: bool) -> Result<(), Error> {
-    // Clients wait for the shutdown's checkpoint, so shorten it with one beforehand. A failure here does no harm.
+    // Clients cannot connect during the shutdown checkpoint. Run a checkpoint now, so that the shutdown checkpoint is
+    // short. A failure here does no harm.
     let _ = sqlx::raw_sql("CHECKPOINT").execute(host.server()).await;
     if !in_place {
         drain_streams(host).await;
@@ -78,7 +80,7 @@ async fn drain_streams(host: &Host) {
         let request = &host.streams().drain_request;
         request.send_replace(true);
         let mut answer = request.subscribe();
-        // Continue after a timeout; the streams then have a gap.
+        // Continue with the restart even after a timeout. The streams then have a gap.
         let _ = timeout(HANDOFF_MAX, answer.wait_for(|is_requested| !*is_requested)).await;
         request.send_replace(false);
     }

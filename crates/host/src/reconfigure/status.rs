@@ -13,10 +13,10 @@ use crate::tuning::logical;
 /// applied.
 const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
     FROM pg_file_settings WHERE name IS NOT NULL";
-/// The running values, with NULL where the agent's own session overrides one.
+/// The running values of the settings. A value is NULL if the agent's own session overrides it.
 ///
-/// `pending_restart` counts only if the running or the next value comes from a file. PostgreSQL leaves that flag set
-/// when a line is added and then removed again before the restart.
+/// The query trusts `pending_restart` only if the running value or the next value comes from a file. The flag alone is
+/// unreliable: PostgreSQL leaves it set when a line is added and then removed again before the restart.
 const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
         AND (name, source) <> ('listen_addresses', 'command line') \
@@ -25,12 +25,14 @@ const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN cur
 const NOT_LOADED: &str =
     "has no effect until PostgreSQL starts with shared_preload_libraries=pg_stat_statements";
 
-/// The state of the group's settings and of the sized defaults on this instance.
+/// The state of each setting on this instance. Covers the group's settings, and the defaults that the agent sized for
+/// this machine.
 pub async fn settings_status(host: &Host) -> Result<Status, Error> {
     let tuning = host.tuning();
     let stored = tuning.stored.lock().clone();
     let names = stored.desired.settings.keys().chain(stored.rejected.keys());
-    // The registry needs to know if the group's `wal_level`, or ALTER SYSTEM, keeps this member from running streams.
+    // Also report `wal_level`, and the logical decoding settings that ALTER SYSTEM has changed. The registry needs to
+    // know whether they keep this member from running change streams.
     let (altered, logical) = (host.installation().altered_settings(), logical::settings());
     let logical = logical.iter().map(|(name, _)| name);
     let names = names.chain(logical.filter(|name| *name == "wal_level" || altered.contains_key(*name)));
@@ -50,7 +52,8 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         true => limits_to_lower(host).await?,
         false => Vec::new(),
     };
-    // A former standby has its old primary's limits on its command line, so PostgreSQL does not show them as pending.
+    // A promoted standby still runs with its old primary's limits, such as `max_connections`. They are on its command
+    // line, so PostgreSQL does not show the configured lower values as pending. Add them here.
     let pending = rows.iter().filter(|row| row.2 || lowered.contains(&row.0.as_str()));
     let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
     names.extend(&pending);

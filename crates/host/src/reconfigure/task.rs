@@ -17,7 +17,8 @@ use crate::handle::Host;
 
 /// How often the task checks whether PostgreSQL was started again, and how long it waits after a failure.
 const TICK: Duration = Duration::from_secs(1);
-/// `ALTER SYSTEM` and a manual restart show in the status within this time.
+/// How often the status is read again. The effects of `ALTER SYSTEM` or a manual restart appear in the status within
+/// this time.
 const REFRESH: Duration = Duration::from_secs(30);
 
 /// A handle to the task.
@@ -36,7 +37,8 @@ impl Tuner {
         Tuner { desired, status }
     }
 
-    /// Drops `config` while the task is busy. The registry sends it again until the status shows it as applied.
+    /// Passes `config` to the task, or drops it if the task is busy. Dropping is safe, because the registry keeps
+    /// sending the settings until the status shows them as applied.
     pub fn offer(&self, config: GroupConfig) {
         let _ = self.desired.try_send(config);
     }
@@ -58,20 +60,22 @@ async fn run(host: Host, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch:
             Err(_) => None,
         };
         let is_retry = unfinished.is_some();
-        // Raise `wal_level` first. A restart request that follows the creation of a group's first change stream can
+        // Raise `wal_level` before any restart. When a group gets its first change stream, the restart request can
         // arrive before the topology lists that stream.
         if received.as_ref().is_some_and(|wire| wire.logical_wal)
             && let Err(error) = host.config_files().set_has_streams(true).await
         {
             warn!(%error, "wal_level was not raised");
         }
-        // Do not retry: the registry permits the restart again if this member is still the next to restart.
+        // Do not retry a failed restart here. If this member is still the next to restart, the registry sends its
+        // permission again.
         if received.as_ref().is_some_and(|wire| wire.restart_for_update)
             && let Err(error) = restart_for_update(&host).await
         {
             warn!(%error, "PostgreSQL was not restarted after its update");
         }
-        // Publish this separately, so that it is reported even when PostgreSQL accepts no connection.
+        // Publish `programs_replaced` apart from the rest of the status, so that it is reported even when PostgreSQL
+        // accepts no connection.
         let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;
         publish.send_modify(|status| status.programs_replaced = programs_replaced);
         if let Some(wire) = received.or(unfinished.take()) {

@@ -1,4 +1,4 @@
-//! Runs a group's only member, which needs no lease and restarts PostgreSQL as a primary.
+//! Runs a group's only member. Such a member needs no lease, and always restarts PostgreSQL as a primary.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,7 +22,7 @@ impl Member {
         let mut has_slots = self.store.get().has_had_standbys;
         loop {
             self.note("settings", self.shed_standbys(&mut has_slots).await);
-            // Checked without a connection, which PostgreSQL would log every second.
+            // This check opens no connection. Otherwise PostgreSQL would log a new connection every second.
             if !self.host.postmaster().is_running() {
                 self.set_role(MemberRole::Stopped);
                 if let Err(error) = self.host.supervisor().ensure_running().await {
@@ -38,7 +38,7 @@ impl Member {
         }
     }
 
-    /// Removes the replication setup that is left from when the group had standbys.
+    /// Removes the replication setup that is left over from when the group had standbys.
     async fn shed_standbys(&self, has_slots: &mut bool) -> Result<(), Error> {
         self.lease.release()?;
         self.host.config_files().set_member_settings(MemberSettings::default()).await?;

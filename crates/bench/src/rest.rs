@@ -1,6 +1,6 @@
-//! Times reads over REST and over gRPC on one node, in alternating rounds.
+//! Compares how long reads take over REST and over gRPC. The two protocols are measured alternately, on one node.
 //!
-//! Each side has one open TLS connection and one call in flight, and decodes every response.
+//! Each client has one open TLS connection and one call in flight, and decodes every response.
 
 use std::time::{Duration, Instant};
 
@@ -17,18 +17,18 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// How much to measure.
 #[derive(Clone, Copy, Debug, clap::Parser)]
 pub struct Plan {
-    /// Tenants, which is also the size of the listed page
+    /// Number of tenants to create; also the page size of the list call
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub tenants: u32,
-    /// Rounds; each times every read on both sides
+    /// Number of rounds; a round measures each read over REST and over gRPC
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: u32,
-    /// Calls of each read on each side in a round
+    /// Number of calls in a round, for each read and protocol
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     pub calls: u32,
 }
 
-/// Each read's name, with its median microseconds over REST and over gRPC.
+/// Returns the name of each read, with its median time over REST and over gRPC, in microseconds.
 pub async fn measure(plan: Plan) -> Result<Vec<(&'static str, Comparison)>> {
     let builder = Fleet::builder().nodes(1).regions([""; 0]).direct();
     let fleet = builder.node_env("REEVE_REGISTRY_WEB__PLAIN_HTTP", "false").start().await?;
@@ -64,7 +64,7 @@ pub async fn measure(plan: Plan) -> Result<Vec<(&'static str, Comparison)>> {
     ])
 }
 
-/// The table of what `measure` returned.
+/// Formats the results of `measure` as a table.
 pub fn table(reads: &[(&str, Comparison)]) -> String {
     let mut table = format!("{:<16}{:>12}{:>12}{:>8}  range\n", "median of", "REST", "gRPC", "ratio");
     for (name, times) in reads {
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn both_reads_are_measured_on_both_sides() {
+    async fn get_and_list_are_measured_over_rest_and_grpc() {
         let plan = Plan { tenants: 10, rounds: 3, calls: 20 };
         let reads = measure(plan).await.unwrap();
         println!("{}", table(&reads));

@@ -1,4 +1,6 @@
-//! The rows of a run's results, printed as a table and stored as JSON under stable keys.
+//! The results of a benchmark run. Its rows are printed as a table, and stored as JSON under stable keys.
+//!
+//! A row's "peer" is the baseline that Reeve is compared with, such as etcd.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use serde::{Serialize, Serializer};
 
 use crate::pairing::{Comparison, Rounds};
 
-/// Every row, in the order of the table. docs/contributing/benchmarks.md says what each means.
+/// The keys of all rows, in the order of the table. docs/contributing/benchmarks.md explains each row.
 pub const KEYS: [&str; 45] = [
     "resolve_bounded_vs_empty",
     "resolve_linearizable_vs_empty",
@@ -115,7 +117,7 @@ pub struct Settings {
     /// Additional information about this row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// The numbers of Reeve's and the peer's calls that failed while this row was measured.
+    /// How many calls failed while this row was measured, for Reeve and for the peer.
     pub failed: [u64; 2],
 }
 
@@ -206,7 +208,7 @@ impl Row {
     }
 }
 
-/// Rows, each under its key.
+/// The rows of the results, with their keys.
 #[derive(Debug)]
 pub struct Summary {
     rows: Vec<(&'static str, Row)>,
@@ -225,7 +227,7 @@ impl Summary {
         Summary { rows }
     }
 
-    /// Each row's values per round. Rows without a peer have none.
+    /// The values that each round measured, by row. Rows without a peer are left out.
     pub fn rounds(&self) -> BTreeMap<&'static str, &Rounds> {
         let rows = self.rows.iter();
         rows.filter_map(|(key, row)| Some((*key, row.rounds.as_ref()?))).collect()
@@ -239,7 +241,7 @@ impl Summary {
         table.trim_fmt()
     }
 
-    /// The table as Markdown for docs/performance.md. Each row's settings are only in the JSON.
+    /// The table as Markdown for docs/performance.md. It leaves out the settings, which can be found in the JSON.
     pub fn markdown(&self) -> String {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let mut text =

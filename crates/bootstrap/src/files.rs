@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-/// All files with a private key. Git and Docker read these patterns alike.
+/// Patterns that match every file that contains a private key. Git and Docker interpret them in the same way.
 const KEY_PATTERNS: [&str; 3] = ["**/*.key", "**/*.key.pem", "**/bootstrap.json"];
 
 /// Adds the key patterns to this folder's `.gitignore` and `.dockerignore`. Existing lines are kept.
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_ignored_once_and_existing_lines_are_kept() {
+    fn key_patterns_are_added_only_once_and_existing_lines_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         write(&dir.path().join(".gitignore"), "target").unwrap();

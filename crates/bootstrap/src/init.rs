@@ -1,7 +1,7 @@
 //! Creates a cluster's certificate authorities, its first node's folder and its first admin's certificate.
 //!
 //! ```text
-//! dir/ca/     root.crt root.key        a copy of the root: take this folder off the machine
+//! dir/ca/     root.crt root.key        a copy of the root CA: move this folder off the machine
 //! dir/admin/  admin.crt admin.key root.crt
 //! dir/        root.key                 the key provider's file, the same on each node
 //! dir/n1/     registry.toml node.crt node.key.pem root.crt data/bootstrap.json
@@ -24,7 +24,7 @@ use crate::node_config::{AdvertisedAddresses, ListenAddresses, NodeConfig};
 pub struct InitOptions {
     /// The cluster's name, which is the trust domain of every identity in it.
     pub cluster: String,
-    /// Where everything is written; must not hold a cluster yet.
+    /// The folder to which all files are written. It must not contain a cluster yet.
     pub dir: PathBuf,
     /// The first admin's name.
     pub admin: String,
@@ -32,7 +32,7 @@ pub struct InitOptions {
     /// The addresses that the first node listens on and advertises.
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
-    /// Addresses at which the first node dials peers instead of their advertised ones.
+    /// Node ids, each with an address that the first node dials instead of that peer's advertised address.
     pub peers: Vec<(u64, String)>,
     /// Further settings of the first node, as tables of its configuration file.
     pub settings: toml::Table,
@@ -58,7 +58,7 @@ pub struct NewCluster {
     pub provider_key: PathBuf,
 }
 
-/// A certificate, its key and the root, as files.
+/// The paths of a certificate, its private key and the root certificate.
 #[derive(Clone, Debug)]
 pub struct IdentityFiles {
     pub cert: PathBuf,
@@ -103,7 +103,8 @@ struct Bootstrap<'a> {
 }
 
 impl Bootstrap<'_> {
-    /// Computes the checksum as the registry does: over each field and each region's two names, each followed by a NUL.
+    /// Computes the checksum in the same way as the registry. It covers the fields, then the name and display name of
+    /// every region. A NUL byte follows each value.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [
@@ -157,7 +158,7 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
-    // The root key shares the issuing key's field, because a node of release 0.1 would refuse an additional field.
+    // The root key is appended to `issuing_key_pem`, because a node of release 0.1 would refuse an additional field.
     let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_is_renewed_under_the_same_root() {
+    fn the_admin_certificate_is_renewed_with_the_same_root_ca() {
         let dir = tempfile::tempdir().unwrap();
         let founded = cluster_init(&options(dir.path())).unwrap();
         let before = founded.admin.load().unwrap();

@@ -1,6 +1,6 @@
 //! Writes the files that a new cluster or registry node starts from: CAs, keys, certificates and configuration.
 //!
-//! `reeve cluster init`, `add-node` and `snapshot restore` use it, and so does the local fleet.
+//! This crate is used by `reeve cluster init`, `add-node` and `snapshot restore`, and by the local fleet.
 
 pub mod files;
 mod init;

@@ -10,7 +10,7 @@ use crate::files;
 use crate::init::IdentityFiles;
 use crate::tables::{merge, table, text};
 
-/// Addresses a node listens at.
+/// The addresses that a node listens on.
 #[derive(Clone, Debug, Serialize)]
 pub struct ListenAddresses {
     pub api: String,
@@ -37,11 +37,11 @@ pub struct NodeConfig {
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
     pub provider_key: PathBuf,
-    /// Where to reach a peer instead of its own address.
+    /// Node ids, each with an address that this node dials instead of that peer's advertised address.
     pub peers: Vec<(u64, String)>,
-    /// Nodes to ask when joining.
+    /// The API addresses of existing nodes, which this node contacts to join the cluster.
     pub seeds: Vec<String>,
-    /// Further settings, merged over the others.
+    /// Further settings. They override the settings that are generated from the fields above.
     pub settings: Table,
 }
 

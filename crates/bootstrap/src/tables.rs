@@ -4,7 +4,7 @@ use std::path::Path;
 
 use toml::{Table, Value};
 
-/// Copies `from` over `into`, table by table.
+/// Copies the values of `from` to `into`, replacing existing values. Nested tables are merged recursively.
 pub fn merge(into: &mut Table, from: &Table) {
     for (key, value) in from {
         match (into.get_mut(key), value) {

@@ -1,4 +1,6 @@
-//! The bytes of the archive's changes, on disk, in a registry backup and between nodes.
+//! Encodes and decodes the changes that the archive stores.
+//!
+//! The same encoding is used on disk, in a registry backup and between nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, Reader};
 
-/// What the archive stores for one revision.
+/// The data that the archive stores for one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
@@ -43,8 +45,8 @@ pub fn decode(bytes: &[u8]) -> Result<Change, DecodeError> {
 
 /// Decodes a sequence of changes, which must use all of the bytes.
 pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
-    // The reader does not expose its position, so append a nil as an end marker. A truncated change swallows the
-    // marker, which makes decoding fail.
+    // The reader does not expose its position, so append a nil to mark the end of the input. If the last change is
+    // truncated, the marker is read as part of that change, and decoding fails.
     const NIL: u8 = 0xc0;
     let bytes = [bytes, &[NIL]].concat();
     let (mut reader, mut changes) = (Reader::from_read_ref(&bytes), Vec::new());

@@ -1,4 +1,4 @@
-//! The bytes of a log entry.
+//! Encodes and decodes log entries.
 
 use std::io;
 
@@ -11,12 +11,13 @@ use crate::DecodeError;
 /// release reads both forms.
 pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
-    // The log's cache holds thousands of entries and accounts only for their lengths, not for spare capacity.
+    // The log's cache holds thousands of entries and counts only their lengths, so spare capacity would be memory
+    // that the cache does not count.
     bytes.shrink_to_fit();
     Ok(bytes)
 }
 
-/// The caller checks that this release knows the entry's format and command.
+/// Decodes an entry. The caller must check that this release supports the entry's format and command.
 pub fn decode(bytes: &[u8]) -> Result<Entry, DecodeError> {
     crate::read(bytes)
 }
@@ -29,7 +30,7 @@ mod tests {
 
     use super::*;
 
-    /// The entries of the domain's newest golden log, which contains every command.
+    /// The entries of the newest golden log in the domain crate. That log contains every command.
     fn every_command() -> Vec<Entry> {
         let file = format!("../domain/tests/golden/replay/v{}.hex", Versions::KNOWN.max);
         let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();

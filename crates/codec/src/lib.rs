@@ -1,8 +1,8 @@
-//! The MessagePack bytes of log entries, State and the archive.
+//! Encodes and decodes log entries, State and the archive as MessagePack.
 //!
 //! serde's generic code is compiled once for each combination of a type and a reader or writer, in the crate that uses
-//! the combination. For State, that code takes minutes to optimize. So this crate has one reader, one writer, and no
-//! generic public function.
+//! the combination. For State, that code takes minutes to optimize. To compile it only once, this crate has one reader
+//! type, one writer type, and no generic public function.
 
 pub mod archive;
 pub mod entry;
@@ -27,7 +27,7 @@ fn write(value: &impl Serialize, mode: BytesMode, to: &mut dyn Write) -> io::Res
     let writer = rmp_serde::Serializer::new(BufWriter::with_capacity(BUFFER_BYTES, to));
     let mut writer = writer.with_struct_map().with_bytes(mode);
     value.serialize(&mut writer).map_err(io::Error::other)?;
-    // Unlike `flush`, this does not flush `to`.
+    // `BufWriter::into_inner` writes out the buffer. Unlike `flush`, it does not also flush `to`.
     writer.into_inner().into_inner()?;
     Ok(())
 }
@@ -38,7 +38,7 @@ fn to_vec(value: &impl Serialize, mode: BytesMode) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads the first value, and ignores what follows it.
+/// Reads the first value, and ignores any bytes after it.
 fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     T::deserialize(&mut Reader::from_read_ref(bytes))
 }

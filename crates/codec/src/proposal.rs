@@ -1,4 +1,4 @@
-//! The bytes of a proposal that a follower forwards, and of the leader's response.
+//! Encodes and decodes the proposals that a follower forwards to the leader, and the leader's responses.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
 
-/// An entry that is forwarded to the leader, with what the leader needs to authorize it again.
+/// An entry that is forwarded to the leader. It comes with its caller, so that the leader can authorize it again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedProposal {

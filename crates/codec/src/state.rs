@@ -16,7 +16,7 @@ pub fn encode(state: &State) -> io::Result<Vec<u8>> {
     crate::to_vec(state, BytesMode::Normal)
 }
 
-/// Refuses bytes after the State.
+/// Decodes a State. Fails if bytes are left over after it.
 pub fn decode(bytes: &[u8]) -> Result<State, DecodeError> {
     crate::read_exact(bytes)
 }
@@ -25,7 +25,7 @@ pub fn write_piece(piece: &Piece<'_>, to: &mut dyn Write) -> io::Result<()> {
     crate::write(piece, BytesMode::Normal, to)
 }
 
-/// Refuses bytes after the piece.
+/// Decodes one piece of a snapshot. Fails if bytes are left over after it.
 pub fn decode_piece(bytes: &[u8]) -> Result<Piece<'_>, DecodeError> {
     crate::read_exact(bytes)
 }

@@ -1,4 +1,6 @@
-//! The error for a wrong setting: its key, what is allowed, and where it was set. It omits the possibly secret value.
+//! The error for an invalid setting.
+//!
+//! It shows the key, the allowed values, and where the key was set. It omits the value, which may be a secret.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,7 +68,8 @@ impl Error {
         if let Some(list) = list.filter(|_| !origins.contains_key(&self.key)) {
             self.key = list.to_owned();
         }
-        // If the key names a table, report the origin of its first value. No environment variable sets a whole table.
+        // If the key names a table, report where the table's first value was set. The table's own origin could name
+        // an environment variable that does not exist, because a variable sets only a single value.
         let inside = format!("{}.", self.key);
         let first_inside = origins.iter().find(|(key, _)| key.starts_with(&inside));
         if let Some(origin) = first_inside.map(|(_, origin)| origin).or(origins.get(&self.key)) {

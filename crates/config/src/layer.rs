@@ -11,9 +11,9 @@ use crate::{Error, join, units};
 /// Where a value was set.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
-    /// A path, the name of a variable, or the flag.
+    /// The path of the file, the name of the environment variable, or the `--set` flag.
     pub(crate) source: String,
-    /// The key as it was written there.
+    /// The key as it was written in that source.
     pub(crate) key: String,
 }
 
@@ -67,7 +67,7 @@ impl Layer {
         Ok(Layer { source: Source::Flags, values })
     }
 
-    /// Returns the values under their canonical keys, with units converted. Records in `origins` where each was set.
+    /// Returns the values under their canonical keys, with units converted. Adds the origin of each value to `origins`.
     pub(crate) fn resolve(
         self,
         defaults: &serde_json::Value,

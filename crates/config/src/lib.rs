@@ -1,7 +1,10 @@
 //! Loads the settings of the registry and of the agent.
 //!
-//! Later layers win: defaults, the TOML file, the environment, `--set key=value`. A key that names its unit
-//! (`every_ms`, `reserve_mb`) can also be written as `every = "90d"` or `reserve = "64MB"`; see `units`.
+//! The settings are read in layers, and each layer overrides the earlier layers. The order is: the defaults, the TOML
+//! file, the environment, `--set key=value`.
+//!
+//! A key that names its unit (`every_ms`, `reserve_mb`) can also be written as `every = "90d"` or
+//! `reserve = "64MB"`; see `units`.
 
 mod error;
 mod layer;
@@ -22,7 +25,8 @@ use layer::{Layer, Origin};
 /// Where the settings come from, in addition to their defaults.
 pub struct Sources<'a> {
     pub file: Option<&'a Path>,
-    /// The start of the variables' names. `__` separates levels, as in `REEVE_AGENT_HEALTH__EVERY`.
+    /// The prefix of the environment variables. After the prefix, `__` separates a table from its key, as in
+    /// `REEVE_AGENT_HEALTH__EVERY`.
     pub env_prefix: &'a str,
     pub env: Vec<(String, String)>,
     /// `key=value`, as given to `--set`.
@@ -37,7 +41,7 @@ pub struct Layered<C> {
 }
 
 impl<C> Layered<C> {
-    /// Whether a source set this key, or a key of this table.
+    /// Whether any source sets `key`. If `key` names a table, any key in that table counts.
     pub fn is_set(&self, key: &str) -> bool {
         let inside = format!("{key}.");
         self.origins.keys().any(|set| set == key || set.starts_with(&inside))
@@ -52,7 +56,8 @@ impl<C> Layered<C> {
     }
 }
 
-/// The variables of this process. Unlike `std::env::vars`, it does not panic on one that is not UTF-8.
+/// Returns the environment variables of this process. Unlike `std::env::vars`, this function does not panic if a
+/// variable is not UTF-8.
 pub fn environment() -> Vec<(String, String)> {
     let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{Layered, join};
 
-/// A key that ends in one of these is printed as `***`.
+/// If a key ends in one of these words, its value is printed as `***`.
 const SECRETS: [&str; 4] = ["secret", "password", "token", "webhook"];
 
 impl<C: Serialize> Layered<C> {

@@ -1,4 +1,6 @@
-//! Durations and sizes written with a unit. The unit follows from a numeric key's name, so a new key needs no code
+//! Parses durations and sizes that are written with a unit.
+//!
+//! A value is converted to the unit that appears in the name of its key. A new numeric key therefore needs no code
 //! here.
 //!
 //! | Key | Also accepted |
@@ -21,8 +23,8 @@ enum Unit {
     MegabytesPerSecond,
 }
 
-/// Returns the key that the program reads and its value as a number. Other keys pass unchanged. `table` holds the
-/// defaults of the key's table.
+/// Converts a duration or size to its canonical key and a number, such as `every = "2s"` to `every_ms = 2000`. Any
+/// other setting is returned unchanged. `table` holds the defaults of the table that contains the key.
 pub(crate) fn convert(
     written: &str,
     value: Value,
@@ -35,14 +37,15 @@ pub(crate) fn convert(
     };
     let value = match value.as_str() {
         Some(text) => Value::from(unit.parse(text.trim())?),
-        // Zero is the same in every unit.
+        // A number without a unit is accepted if the key names the unit. Zero is always accepted, because it is the
+        // same in every unit.
         None if name == written || value.deserialize::<u64>() == Ok(0) => value,
         None => return Err(unit.expected()),
     };
     Ok((name.clone(), value))
 }
 
-/// The spelling of a key without its unit, if it has one.
+/// The spelling of a key without its unit, such as `every` for `every_ms`. `None` if there is no such spelling.
 pub(crate) fn short_name(name: &str, table: &serde_json::Value) -> Option<String> {
     let (stem, _) = name.rsplit_once('_')?;
     let is_free = table.get(stem).is_none();
@@ -55,7 +58,7 @@ pub(crate) fn short_name(name: &str, table: &serde_json::Value) -> Option<String
 
 impl Unit {
     fn of(name: &str, table: &serde_json::Value) -> Option<Unit> {
-        // An optional number has the default null.
+        // Only numeric settings have a unit. A null default counts too, because an optional number defaults to null.
         table.get(name).filter(|default| default.is_number() || default.is_null())?;
         let words: Vec<&str> = name.split('_').collect();
         match words[..] {
@@ -97,14 +100,14 @@ impl Unit {
     }
 }
 
-/// Months and years have no fixed length and are refused.
+/// Parses a duration. Months and years are refused, because they have no fixed length.
 fn nanoseconds(text: &str) -> Option<u128> {
     let span: Span = text.parse().ok()?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
     u128::try_from(duration.as_nanos()).ok()
 }
 
-/// Multiples of 1024, as in PostgreSQL.
+/// Parses a size. The units are multiples of 1024, as in PostgreSQL.
 fn bytes(text: &str) -> Option<u128> {
     let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
     let size = parse_size::Config::new().with_binary().parse_size(text).ok();

@@ -17,11 +17,11 @@ use crate::text::plain;
 use crate::{BadField, endpoint, line, step_input, time};
 use reeve_proto::v1;
 
-/// The most endpoints of one PostgreSQL server.
+/// The maximum number of endpoints of one PostgreSQL server.
 const ENDPOINTS_MAX: usize = 16;
 const HOST_BYTES_MAX: usize = 253;
 const NETWORK_BYTES_MAX: usize = 63;
-/// The maximum length of a short fact, such as PostgreSQL's version.
+/// The maximum length of a short string in a member's facts, such as PostgreSQL's version.
 const FACT_BYTES_MAX: usize = 64;
 const UNUSABLE_MAX: usize = 16;
 const FOLDERS_MAX: usize = 1_000;
@@ -38,7 +38,9 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
     v1::StepKey { operation_id: operation.to_string(), step, attempt, direction: direction as i32 }
 }
 
-/// Converts an order. For a deleted tenant, whose backups are expiring, the spec holds only the id.
+/// Converts an order for an agent to run a step.
+///
+/// The tenant may already be deleted if the step expires its backups. The tenant's spec then holds only the id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
@@ -68,7 +70,7 @@ fn wanted_spec(state: &State, tenant: &Tenant, wanted: Option<&DesiredChange>) -
     spec
 }
 
-/// What an agent must know of a tenant.
+/// The properties of a tenant that an agent needs.
 pub fn spec(state: &State, tenant: &Tenant) -> v1::TenantSpec {
     let pushed = state.schemas.get(&tenant.schema.channel);
     let mut database_settings = super::tenant::database_settings(state, &tenant.id);
@@ -131,7 +133,7 @@ pub fn progress_from_wire(wire: &[v1::StepProgress]) -> Vec<Progress> {
     wire.iter().filter_map(read).take(STEPS_MAX).collect()
 }
 
-/// Reads a report of one agent.
+/// Reads an agent's report about a step.
 pub fn report(agent: &Name, wire: v1::StepReport) -> Result<Report, BadField> {
     let (key, operation, direction) = key_from_wire(wire.key.as_ref())?;
     let outcome = match wire.outcome() {
@@ -193,9 +195,9 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // Bad schema folders must not end the agent's session, so bad entries are dropped instead of refused. This is safe.
-    // No tenant can use a folder whose name is invalid. If an entry is dropped because there are more than
-    // `UNUSABLE_MAX`, the step that uses its folder still finds the problem.
+    // An error here would end the agent's session, and a bad schema folder must not cause that. So entries with an
+    // invalid name, and entries beyond `UNUSABLE_MAX`, are dropped. Both cases are safe. No tenant can use a folder
+    // whose name is invalid. And a step that uses an unusable folder finds the problem itself.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
@@ -224,7 +226,7 @@ fn support_from_wire(wire: &v1::SchemaSupport) -> Support {
     Support { folders: wire.folders.iter().filter_map(read).take(FOLDERS_MAX).collect() }
 }
 
-/// Reads at most one endpoint for each network.
+/// Reads a list of endpoints. Fails if a network has more than one endpoint.
 pub(super) fn endpoints_from_wire(field: &str, wire: &[v1::Endpoint]) -> Result<Vec<Endpoint>, BadField> {
     if wire.len() > ENDPOINTS_MAX {
         let why = format!("has {}; at most {ENDPOINTS_MAX} are allowed", wire.len());
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_one_endpoint() {
+    fn a_second_endpoint_for_a_network_is_refused() {
         let endpoint_on = |network: &str| v1::Endpoint {
             network: network.to_owned(),
             host: "db.example".to_owned(),

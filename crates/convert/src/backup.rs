@@ -15,7 +15,7 @@ use reeve_domain::{BackupId, Stamp, State, TenantId};
 use crate::{BadField, time, wal_archive};
 use reeve_proto::v1;
 
-/// A store without its credentials, with the number and size of its backups.
+/// Converts a store. The result omits the credentials, and includes the number and total size of the store's backups.
 pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
     let backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     let original = state.store_copies.get(&from.name).map(|copy| &copy.of);
@@ -37,7 +37,7 @@ pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
     }
 }
 
-/// How to reach a bucket, without the keys.
+/// The connection settings of a bucket, without the access keys.
 pub fn s3_options(from: &S3) -> v1::S3Options {
     v1::S3Options {
         endpoint: from.endpoint.clone(),
@@ -96,7 +96,7 @@ pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy:
     })
 }
 
-/// Reads a backup's id. `None` stands for the latest one.
+/// Reads a backup's id. Returns `None` if the text is "latest".
 pub fn backup_id_from_wire(field: &str, text: &str) -> Result<Option<BackupId>, BadField> {
     match text {
         "latest" => Ok(None),
@@ -109,7 +109,7 @@ pub fn backup_id_from_wire(field: &str, text: &str) -> Result<Option<BackupId>, 
     }
 }
 
-/// Reads what to restore.
+/// Reads the source of a restore, which is a backup or a point in time.
 pub fn point_from_wire(wire: Option<&v1::RestoreSource>) -> Result<Point, BadField> {
     match wire.and_then(|wire| wire.source.as_ref()) {
         Some(v1::restore_source::Source::Backup(id)) => {

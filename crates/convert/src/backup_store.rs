@@ -29,7 +29,7 @@ pub fn verdict(member: &Name, from: Verdict) -> v1::MemberStoreCheck {
     v1::MemberStoreCheck { member: member.to_string(), state: state.into(), detail }
 }
 
-/// `None` for a store that is not a copy.
+/// How far a store lags behind the store that it is a copy of. `None` if the store is not a copy.
 pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::StoreCopyStatus> {
     let lag = store::copy::lag(state, store, now)?;
     Some(v1::StoreCopyStatus {
@@ -51,7 +51,7 @@ pub fn backup_refs(from: &[&Backup]) -> Vec<v1::BackupRef> {
     from.iter().map(name).collect()
 }
 
-/// Reads a member's answer to a check.
+/// Reads a member's report about a store check.
 pub fn check_report_from_wire(
     agent: &Name,
     wire: &v1::StoreCheckReport,

@@ -11,7 +11,7 @@ use reeve_proto::v1::{self, EncryptionStatus, encryption_report};
 const DETAIL_CHARS_MAX: usize = 200;
 const TENANTS_MAX: usize = 1_000;
 
-/// Every member, and the requirements.
+/// The encryption status of every member, and the regions and tenants that require encryption.
 pub fn fleet(state: &State) -> v1::Encryption {
     let mut members = Vec::new();
     for group in state.groups.values() {
@@ -67,7 +67,7 @@ pub fn report(from: &Report) -> v1::EncryptionReport {
     }
 }
 
-/// Reads an agent's report. A folder counts as not checked unless the agent reports it as encrypted or not encrypted.
+/// Reads an agent's report. Any status other than `Encrypted` or `NotEncrypted` is read as `NotChecked`.
 pub(super) fn report_from_wire(wire: &v1::EncryptionReport) -> Report {
     let folder = |wire: &Option<encryption_report::Folder>| {
         let wire = wire.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Converts a group's drain or recovery.
+//! Converts an evacuation, which is the drain, upgrade or recovery of a group.
 
 use reeve_domain::State;
 use reeve_domain::cluster::version;
@@ -27,7 +27,8 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
         let operation = entry.operation.as_ref().and_then(|id| state.operations.get(id));
         operation.into_iter().flat_map(|operation| operation.steps.iter())
     };
-    // When a whole server is restored, one tenant's operation runs that step. Its warnings apply to every tenant on it.
+    // When an entire server is restored, only one tenant's operation runs the `RestoreServer` step. The warnings of
+    // that step apply to every tenant on the server.
     let shared = from.tenants.iter().flat_map(steps_of);
     let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
     let warnings = |entry: &Entry| match (&entry.progress, entry.method) {
@@ -63,7 +64,7 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
     }
 }
 
-/// Why a tenant's move is offline, and how long an offline move would pause it.
+/// The reasons why a tenant cannot be moved online, and how long an offline move would pause the tenant.
 fn move_plan(
     state: &State,
     group: &Name,

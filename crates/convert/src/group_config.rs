@@ -14,7 +14,7 @@ use reeve_proto::v1::{self, setting_status};
 const STATUSES_MAX: usize = 2 * SETTINGS_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 
-/// The desired state of a group; empty if nothing was ever set.
+/// The desired PostgreSQL settings of a group. The list is empty if nothing was ever set.
 pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
     let config = state.group_configs.get(group).cloned().unwrap_or_default();
     let settings = config.settings.into_iter().map(|(name, setting)| v1::PostgresSetting {
@@ -32,7 +32,7 @@ pub fn group_config(state: &State, group: &Name) -> v1::GroupConfig {
     }
 }
 
-/// Reads a change of settings, and refuses protected ones.
+/// Reads a request to change settings. Fails if the request sets a protected setting.
 pub fn config_update_from_wire(
     wire: &v1::UpdateGroupConfigRequest,
     reason: String,
@@ -94,7 +94,7 @@ pub fn config_status(from: &Status) -> v1::ConfigStatus {
     }
 }
 
-/// Reads a member's status. Skips a setting with an invalid name, or in a state that this release does not know.
+/// Reads a member's status. A setting is skipped if its name is invalid, or if this release does not know its state.
 pub(super) fn config_status_from_wire(wire: &v1::ConfigStatus) -> Status {
     let text = |text: &str| plain(text).chars().take(TEXT_CHARS_MAX).collect();
     let read = |setting: &v1::SettingStatus| {

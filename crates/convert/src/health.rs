@@ -10,7 +10,7 @@ use crate::text::plain;
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// The most tenants in one message from an agent.
+/// The maximum number of tenants in one message from an agent.
 pub const TENANTS_MAX: usize = 1_000;
 
 /// Why services cannot connect to a tenant.
@@ -48,13 +48,13 @@ fn cause_from_wire(wire: i32) -> Option<Cause> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantHealthReport {
     pub tenant: TenantId,
-    /// The outcome of the login probe, or `None` if none has run.
+    /// The outcome of the last login probe, or `None` if no probe has run.
     pub tried: Option<ProbeOutcome>,
     /// The time since the last login probe.
     pub tried_ago: Option<Duration>,
-    /// The time since the last isolation check of its database.
+    /// The time since the last isolation check of the tenant's database.
     pub audited_ago: Option<Duration>,
-    /// The measurements, without the timestamps that the receiver fills in from its own clock.
+    /// The database's statistics. Their timestamps are not set yet: the receiver fills them in from its own clock.
     pub vitals: DatabaseMeasurements,
 }
 

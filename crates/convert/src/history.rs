@@ -24,7 +24,7 @@ pub fn point(point: &Point) -> v1::LoadPoint {
     }
 }
 
-/// Reads at most 24 hours of points. Those with a missing or impossible value are left out.
+/// Reads at most 24 hours of points. A point with a missing or impossible value is left out.
 pub fn points_from_wire(wire: &[v1::LoadPoint], has_primary: bool) -> Vec<Point> {
     let points = wire.iter().take(INTERVALS as usize);
     points.filter_map(|wire| point_from_wire(wire, has_primary)).collect()

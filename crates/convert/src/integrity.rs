@@ -37,7 +37,9 @@ fn detail(text: &str) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The result for a tenant's database on a member. Without a tenant, the result for the server's other data.
+/// The result of the integrity check of a tenant's database on a member.
+///
+/// If `tenant` is `None`, the result covers the server's other data, such as the shared catalogs.
 pub fn database(
     state: &State,
     group: &Group,
@@ -51,8 +53,8 @@ pub fn database(
     // A report may show damage that State has not recorded yet.
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
-    // A check may have found the damage gone while State still records it. Show that check as pending until State
-    // is updated, or the caller would mistake the old damage for the new check's result.
+    // The latest check may have found no damage, while State still records the old damage. Show that check as pending
+    // until State is updated. Otherwise the caller would think that the latest check found the damage.
     let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {

@@ -36,7 +36,7 @@ pub fn finding(state: &State, from: &Finding) -> v1::Finding {
     }
 }
 
-/// When a group's primary was last checked, and how many findings the group has open.
+/// The time since the last isolation check of a group's primary, and the number of open findings in the group.
 pub fn audited(
     state: &State,
     group: &Name,
@@ -89,7 +89,7 @@ pub fn found_from_wire(wire: Vec<v1::FoundFinding>) -> Result<Vec<ObservedFindin
     read.collect()
 }
 
-/// Converts what an isolation check covered.
+/// Converts the coverage of an isolation check.
 pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     let ids = |all: &BTreeSet<TenantId>| all.iter().map(ToString::to_string).collect();
     v1::session_request::Scope {
@@ -100,7 +100,9 @@ pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
     }
 }
 
-/// Reads what an isolation check covered. If unset, it covered all but login probes and checks inside databases.
+/// Reads the coverage of an isolation check.
+///
+/// If `wire` is unset, the check covered everything except the login probes and the checks inside databases.
 pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<CheckCoverage, BadField> {
     let wire = wire.unwrap_or_default();
     let read = |field: &str, all: Vec<String>| -> Result<BTreeSet<TenantId>, BadField> {

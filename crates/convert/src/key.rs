@@ -1,10 +1,15 @@
-//! Builds the text (the subject) that binds a caller's proof to one particular change of keys.
+//! Builds the "subject" of a key change, which is a text that identifies the change.
+//!
+//! A caller who requests the change must prove that they can open the key ring. The proof is derived from the subject,
+//! so it is valid only for that change.
 
 use reeve_domain::digest;
 
 use reeve_proto::v1;
 
-/// For a new provider: its settings in the order of their field numbers, one per line. An empty `ca_file` is omitted.
+/// The subject for setting a new provider.
+///
+/// It lists the provider's settings, one per line, in the order of their field numbers. An empty `ca_file` is omitted.
 pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
     let v1::KeyProviderSettings {
         kind,
@@ -39,7 +44,7 @@ pub fn provider_subject(provider: &v1::KeyProviderSettings) -> String {
     lines.join("\n")
 }
 
-/// For a new recovery key: its public half in hex.
+/// The subject for setting a new recovery key. It is the public key in hex.
 pub fn recovery_subject(public_key: &[u8]) -> String {
     digest::hex(public_key)
 }

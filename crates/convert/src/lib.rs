@@ -72,7 +72,7 @@ use reeve_domain::Revision;
 use reeve_proto::v1;
 use reeve_proto::values::text;
 
-/// How fresh an answer is.
+/// Describes how up to date the data in a response is.
 pub fn freshness(
     revision: Revision,
     staleness: Option<std::time::Duration>,

@@ -14,13 +14,13 @@ const TABLES_MAX: usize = 100;
 /// Enough for a quoted schema and table name.
 const TABLE_BYTES_MAX: usize = 256;
 const CONFIRM_BYTES_MAX: usize = 64;
-/// Autovacuum's default.
+/// The same as the default of `autovacuum_vacuum_cost_delay`.
 const COST_DELAY_DEFAULT: Duration = Duration::from_millis(2);
-/// PostgreSQL's maximum.
+/// The largest `vacuum_cost_delay` that PostgreSQL accepts.
 const COST_DELAY_MAX: Duration = Duration::from_millis(100);
 const TENANTS_SHOWN_MAX: usize = 1_000;
 
-/// Reads what a run is to do.
+/// Reads the job of a maintenance run: the kind of maintenance and its options.
 pub fn job_from_wire(wire: &v1::StartMaintenanceRequest) -> Result<Job, BadField> {
     let kind = kind_from_wire(wire.kind())
         .ok_or_else(|| BadField::new("kind", "must be vacuum, analyze, reindex or check"))?;
@@ -92,7 +92,7 @@ fn state_of(outcome: Option<Outcome>) -> maintenance::State {
     }
 }
 
-/// The input of the step.
+/// The input of the step that runs the maintenance job.
 pub(super) fn step(task: &Maintain) -> v1::Maintain {
     let job = &task.job;
     v1::Maintain {
@@ -108,7 +108,7 @@ pub(super) fn step(task: &Maintain) -> v1::Maintain {
     }
 }
 
-/// A run without its tenants.
+/// Converts a run, and leaves its list of tenants empty.
 pub fn run(run: &Run) -> v1::Maintenance {
     v1::Maintenance {
         id: run.id.to_string(),

@@ -14,7 +14,9 @@ use reeve_proto::v1;
 /// PostgreSQL's limit for a name.
 const NAME_BYTES_MAX: usize = 63;
 
-/// `None` if the tenant is not a copy. Its original is named only if the caller may see that tenant.
+/// Describes a tenant that is a copy of another tenant. Returns `None` if the tenant is not a copy.
+///
+/// The result names the original tenant only if the caller is allowed to see the original.
 pub fn copy(state: &State, id: &TenantId, is_visible: impl Fn(&TenantId) -> bool) -> Option<v1::TenantCopy> {
     let (copy, tenant) = (state.masks.copies.get(id)?, state.tenants.get(id)?);
     let original = Some(&copy.original).filter(|original| is_visible(original));
@@ -67,7 +69,7 @@ pub fn rules(from: &Rules) -> v1::MaskRules {
     v1::MaskRules { tables: from.tables.iter().map(table).collect() }
 }
 
-/// Checks what can be checked without the database.
+/// Reads masking rules. It runs only the checks that do not need the database.
 pub fn rules_from_wire(field: &'static str, wire: &v1::MaskRules) -> Result<Rules, BadField> {
     if prost::Message::encoded_len(wire) > BYTES_MAX {
         let why = format!("must be at most {} MiB", BYTES_MAX >> 20);
@@ -130,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_back_as_they_were_sent() {
+    fn rules_round_trip() {
         let columns = [("a", "constant", "x", 0), ("b", "fake", "city", 0), ("c", "shift", "", 9)];
         let wire = v1::MaskRules { tables: vec![table("s.empty", &[]), table("s.t", &columns)] };
         assert_eq!(rules(&rules_from_wire("rules", &wire).unwrap()), wire);
     }
 
     #[test]
-    fn a_bad_rule_is_named() {
+    fn the_error_says_what_is_wrong_with_a_rule() {
         let (keep, huge) = (("c", "keep", "", 0), "x".repeat(BYTES_MAX));
         let one = |column| vec![table("s.t", &[column])];
         for (tables, message) in [

@@ -105,7 +105,7 @@ pub fn repair_from_wire(wire: i32) -> Result<Option<Repair>, BadField> {
     }
 }
 
-/// Checks the text that names a version. The state machine looks it up.
+/// Validates the text that names a version. The version itself is looked up later, by the state machine.
 pub fn version_from_wire(text: &str) -> Result<String, BadField> {
     line("version", text, WORD_BYTES_MAX)?;
     Ok(text.trim().to_owned())
@@ -159,7 +159,7 @@ pub fn tenant_schema(state: &State, tenant: &Tenant) -> v1::TenantSchema {
     }
 }
 
-/// A rollout without its tenants.
+/// Converts a rollout, and leaves its list of tenants empty.
 pub fn rollout(state: &State, from: &Rollout) -> v1::Rollout {
     let totals = from.totals.clone().unwrap_or_else(|| from.count(state));
     let waves = from.waves.iter().zip(&totals.waves).map(|(name, counts)| v1::RolloutWave {

@@ -22,14 +22,16 @@ use reeve_proto::v1::step_order::Input;
 pub const MAX_PAUSE_MS: RangeInclusive<u64> = 100..=7 * 86_400_000;
 /// The values that a move's `transaction_wait` may have.
 pub const TRANSACTION_WAIT_MS: RangeInclusive<u64> = 0..=60_000;
-/// The maximum number of obstacles in a plan. The same limit applies to its notes.
+/// The maximum number of obstacles in a plan, and also the maximum number of notes.
 const SENTENCES_MAX: usize = 32;
 const SENTENCE_CHARS_MAX: usize = 400;
 const WAITING_FOR_CHARS_MAX: usize = 200;
 const VERIFIER_BYTES_MAX: usize = 256;
 
-/// Reads the options of a move, a drain or an upgrade. Cluster versions before release 0.3 cannot store options. At
-/// such a version the result is `None`, unless the request sets a pause limit, a manual switch or `online_only`.
+/// Reads the options of a move, a drain or an upgrade.
+///
+/// A cluster whose version is below release 0.3 cannot store options, so the result is `None` for such a cluster.
+/// However, the options are never dropped if the request sets a pause limit, a manual switch or `online_only`.
 pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
     let options = match wire {
         None => Options::default(),
@@ -56,7 +58,8 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
     Ok((state.cluster.version >= version::RELEASE_0_3 || !is_plain).then_some(options))
 }
 
-/// Reads whether an import follows its source, and when it then switches.
+/// Reads the switch mode of an import that follows its source, which means that it replicates the source's changes.
+/// Returns `None` for any other import.
 pub fn follow_from_wire(wire: &v1::Import) -> Result<Option<SwitchMode>, BadField> {
     let mode = switch_mode("import.switch_mode", wire.switch_mode)?;
     match (wire.follow, mode) {
@@ -108,8 +111,8 @@ fn options(from: Options) -> v1::MoveOptions {
     }
 }
 
-/// The status of a move, of a move's plan, or of an import that follows its source. `progress` is what the agent has
-/// reported about the running step, if anything.
+/// The status of an operation that moves a tenant, plans a move, or runs an import that follows its source. `progress`
+/// is the agent's report about the running step, if there is a report.
 pub fn status(
     state: &State,
     operation: &Operation,
@@ -154,8 +157,8 @@ fn plan(from: &Plan) -> v1::MovePlan {
     }
 }
 
-/// A step that replicates changes from the source reports a move's progress itself. For any other step, the progress is
-/// derived from its goal and its byte counts.
+/// The progress of a move. While a step replicates changes from the source, the agent reports this progress directly.
+/// For any other step, the progress is derived from the step's goal and byte counts.
 fn move_progress(
     operation: &Operation,
     progress: Option<&Progress>,
@@ -191,8 +194,8 @@ fn move_progress(
         .filter(|progress| progress.unit == "bytes")
         .map_or((0, 0), |progress| (progress.done, progress.total));
     if total_bytes == 0 && current == Phase::Copying {
-        // A dump's size is not known in advance. Estimate it by the database's size, which includes indexes and so is
-        // usually too high.
+        // A dump's size is not known in advance, so use the database's size as an estimate. The estimate is usually
+        // too high, because the database's size includes indexes.
         let plan = online::of(operation).and_then(|known| known.plan.as_ref());
         total_bytes = plan.map(|plan| plan.database_bytes).filter(|bytes| *bytes > done_bytes).unwrap_or(0);
     }
@@ -334,7 +337,7 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
     })
 }
 
-/// Reads an agent's SyncMove.
+/// Reads an agent's `SyncMove` request, which starts or ends a hold on the tenant.
 pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHold, BadField> {
     let (key, operation, direction) = agent::key_from_wire(wire.key.as_ref())?;
     if direction != reeve_domain::machine::operation::Direction::Forward {
@@ -353,7 +356,7 @@ pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHol
     })
 }
 
-/// The answer to SyncMove.
+/// The response to `SyncMove`, which tells the agent whether it may switch the tenant to the target.
 pub fn sync_response(state: &State, operation: &Operation, now: Stamp) -> v1::SyncMoveResponse {
     let waiting_for = switch::waits_for(state, operation, now);
     v1::SyncMoveResponse {

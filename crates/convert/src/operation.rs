@@ -12,7 +12,7 @@ use reeve_domain::{Operation, State};
 use crate::{BadField, time};
 use reeve_proto::v1;
 
-/// Converts an operation. `waits_for` is the controller's description of what it is waiting for.
+/// Converts an operation. `waits_for` is the controller's description of why the operation is waiting.
 pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
     let kind = match from.kind {
         Kind::Onboard => v1::operation::Kind::Onboard,
@@ -81,7 +81,7 @@ pub(super) fn warnings<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Vec<Str
     found
 }
 
-/// The progress of an operation's open step.
+/// The progress of an operation's current step.
 pub fn progress(state: &State, operation: &Operation, from: &Progress) -> v1::Progress {
     let primary = operation.group(state).ok().and_then(|group| group.primary_member());
     let listener = primary.filter(|_| from.transfer_port != 0);

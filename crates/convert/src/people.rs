@@ -1,4 +1,4 @@
-//! Labels principals' ids with people's names.
+//! Builds labels that show a person's name next to their principal id.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use reeve_proto::v1;
 pub struct People(HashMap<String, Profile>);
 
 impl People {
-    /// The request for the first page. It needs no quorum.
+    /// The request for the first page. It asks for a stale read, which needs no quorum.
     pub fn first_page() -> v1::ListPeopleRequest {
         let stale = v1::read_level::Level::Stale(v1::read_level::Stale {});
         v1::ListPeopleRequest {
@@ -31,8 +31,9 @@ impl People {
         (!page_token.is_empty()).then(|| v1::ListPeopleRequest { page_token, ..People::first_page() })
     }
 
-    /// `NAME <ADDRESS> (ID)` for an id with or without its cluster. The label includes the id, because a person could
-    /// choose the same name as another.
+    /// Returns the label `NAME <ADDRESS> (ID)`. The prefix `spiffe://CLUSTER/` of `id` is optional.
+    ///
+    /// The label includes the id, because two people could choose the same name.
     pub fn label(&self, id: &str) -> Option<String> {
         let id = short_id(id);
         self.0.get(id).map(|profile| format!("{profile} ({id})"))

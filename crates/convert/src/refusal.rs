@@ -5,7 +5,7 @@ use reeve_domain::machine::stored_text;
 use reeve_proto::error::{Reason, field, status};
 use tonic::Status;
 
-/// A refusal of the state machine.
+/// Converts a refusal by the state machine to a gRPC status.
 pub fn refusal(refusal: &Refusal) -> Status {
     let message = stored_text::message(&refusal.to_string());
     match refusal {
@@ -32,7 +32,7 @@ pub fn refusal(refusal: &Refusal) -> Status {
     }
 }
 
-/// The reason of a refusal.
+/// The API's error reason for a refusal.
 pub fn reason(refusal: &Refusal) -> Reason {
     match refusal {
         Refusal::RequestIdReused => Reason::RequestIdReused,

@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 255;
 const ROLE_BYTES_MAX: usize = 63;
 const PATH_BYTES_MAX: usize = 1024;
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// The most agents that a summary names.
+/// The maximum number of agents that a summary lists.
 const AGENTS_MAX: usize = 16;
 
 /// A pushed channel with its list of files.
@@ -57,7 +57,7 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
     }
 }
 
-/// A channel, pushed or not, without its list of files.
+/// Summarizes a channel, without its list of files. The channel may be pushed, or exist only as a folder on agents.
 pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::SchemaSummary {
     let members = state.groups.values().flat_map(|group| &group.members);
     let folders: Vec<(&Name, u32)> = members
@@ -117,7 +117,7 @@ pub fn template_from_wire(wire: &v1::SchemaFile) -> Result<File, BadField> {
     file_from_wire(wire).map_err(|bad| within("template", bad))
 }
 
-/// Reads a list of chunk hashes that must not be empty.
+/// Reads a list of chunk hashes. The list must not be empty.
 pub fn chunk_hashes_from_wire(field: &str, wire: &[Vec<u8>]) -> Result<Vec<ChunkHash>, BadField> {
     if wire.is_empty() {
         return Err(BadField::new(field, "is required"));
@@ -183,7 +183,7 @@ fn options_from_wire(wire: &v1::ChannelOptions) -> Result<Box<Options>, BadField
     }
     let setting = |(name, value): (&String, &String)| match database_settings::check(name, value) {
         Ok(name) if name == "search_path" => {
-            Err(BadField::new("database_settings", "cannot hold the search_path; use --search-path"))
+            Err(BadField::new("database_settings", "must not contain search_path; use --search-path"))
         }
         Ok(name) => Ok((name, value.clone())),
         Err(error) => Err(BadField::new("database_settings", error)),

@@ -1,4 +1,4 @@
-//! Converts what is installed with a member's PostgreSQL.
+//! Converts the facts about the software on a member: collation libraries, extensions and pgBackRest.
 
 use reeve_domain::group::updates::software::Software;
 
@@ -23,7 +23,7 @@ pub(super) fn to_wire(from: &Software) -> MemberSoftware {
     }
 }
 
-/// Truncates values that are too long instead of failing, so that they do not end the agent's session.
+/// Values that are too long are truncated instead of refused, because an error would end the agent's session.
 pub(super) fn from_wire(wire: &MemberSoftware) -> Software {
     let cut = |text: &str, chars_max: usize| plain(text).chars().take(chars_max).collect::<String>();
     let extension =

@@ -1,4 +1,4 @@
-//! Converts tenants, and requests to create one.
+//! Converts tenants, and the request that creates a tenant.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -144,9 +144,9 @@ pub struct NewTenantSpec {
     pub database_settings: DatabaseSettings,
 }
 
-/// The connection limit of a tenant whose request sets none.
+/// A new tenant's connection limit, if the request does not set a limit.
 const CONNECTIONS_DEFAULT: u32 = 50;
-/// The most regions that a tenant may allow.
+/// The maximum number of allowed regions for a tenant.
 const REGIONS_MAX: usize = 64;
 /// The maximum length of a display name.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 200;
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_that_is_wrong_is_named() {
+    fn the_error_names_the_invalid_field() {
         let named = |change: fn(&mut v1::CreateTenantRequest)| {
             let mut wire = request();
             change(&mut wire);

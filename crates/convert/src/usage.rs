@@ -15,10 +15,12 @@ use reeve_proto::v1;
 
 /// The paths of `UpdateTenantRequest.update_mask` that `limits_from_wire` reads.
 pub const LIMIT_PATHS: [&str; 4] = ["region_policy", "class", "limits", "quota"];
-/// PostgreSQL's data and WAL disks, and one for each store that a cluster can have.
+/// Enough for PostgreSQL's data disk and WAL disk, plus one disk for each store that a cluster can have.
 const DISKS_MAX: usize = 2 + reeve_domain::backup::store::STORES_MAX;
 
-/// Adds the limits that `mask` names to an update. The database's current size, which a quota needs, is left unset.
+/// Reads the limits that are listed in `mask`, and adds them to `update`.
+///
+/// Setting a quota also needs the database's current size. This function leaves that size unset.
 pub fn limits_from_wire(update: Update, from: &v1::Tenant, mask: &[String]) -> Result<Set, BadField> {
     let names = |path: &str| mask.iter().any(|named| named == path);
     let within = |bad: BadField| BadField::new(format!("tenant.{}", bad.field), bad.why);

@@ -1,4 +1,4 @@
-//! Converts WAL archives' names and reports, and a tenant's restore window.
+//! Converts references to WAL archives, reports about those archives, and a tenant's restore window.
 
 use reeve_domain::backup::restore::window;
 use reeve_domain::backup::wal_archive::{ArchiveRef, Contents, News, RANGES_MAX, Range};
@@ -39,7 +39,7 @@ fn joined(mut parts: Vec<Range>) -> Vec<v1::TimeRange> {
     parts.iter().map(range).collect()
 }
 
-/// The time ranges that a listing of the archive found.
+/// The time ranges that the archive covered when its contents were listed.
 pub fn contents(from: &Contents) -> v1::WalArchiveContents {
     v1::WalArchiveContents {
         ranges: from.ranges.iter().map(range).collect(),
@@ -55,7 +55,7 @@ fn range(from: &Range) -> v1::TimeRange {
     }
 }
 
-/// An archive's name.
+/// Converts a reference to an archive.
 pub fn archive_ref(from: &ArchiveRef) -> v1::WalArchiveRef {
     v1::WalArchiveRef {
         store: from.store.to_string(),
@@ -66,7 +66,7 @@ pub fn archive_ref(from: &ArchiveRef) -> v1::WalArchiveRef {
     }
 }
 
-/// Reads an archive's name.
+/// Reads a reference to an archive.
 pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> Result<ArchiveRef, BadField> {
     let wire = wire.ok_or_else(|| BadField::new(field, "is required"))?;
     let name =
@@ -80,7 +80,7 @@ pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> R
     })
 }
 
-/// Reads what a primary reports.
+/// Reads a primary's report. It may contain the status of one archive and the deletion of another.
 pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRef, News)>, BadField> {
     let mut all = Vec::new();
     if let Some(report) = &wire.report {

@@ -14,7 +14,7 @@ const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens its cluster's back
 /// The content of a key file: the keys or the provider that can open a key ring.
 #[derive(Clone, Default)]
 pub struct KeyFile {
-    /// Keys of file providers; the cluster's first key comes first.
+    /// The keys of file providers, starting with the cluster's first root key.
     pub(crate) roots: Vec<RootKey>,
     /// Recovery keys, newest first.
     pub(crate) recovery: Vec<RecoveryKey>,
@@ -23,7 +23,7 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// Reads a key file. If it holds a secret, only its owner may have access to it.
+    /// Reads a key file. Fails if the file holds a secret and users other than its owner have access to the file.
     pub fn read(path: &Path) -> Result<KeyFile, Error> {
         let file = KeyFile::read_any_mode(path)?;
         let metadata = std::fs::metadata(path).map_err(|source| unreadable(path, source))?;
@@ -33,7 +33,7 @@ impl KeyFile {
         }
     }
 
-    /// Reads a key file without checking its mode, because its file system may not support permissions.
+    /// Reads a key file without checking its mode. Use this if the file system may not support permissions.
     pub fn read_any_mode(path: &Path) -> Result<KeyFile, Error> {
         let text = std::fs::read_to_string(path).map_err(|source| unreadable(path, source))?;
         KeyFile::parse(&Zeroizing::new(text)).ok_or_else(|| Error::NoKey(path.to_owned()))
@@ -59,7 +59,7 @@ impl KeyFile {
             for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 let (id, key) = line.split_once(' ')?;
                 let key = secret_from_hex(key.trim())?;
-                // The id also serves as a checksum, for a key that was typed in from paper.
+                // The id is derived from the key, so it also detects typos in a key that was typed in from paper.
                 match (RootKey::new(&key), RecoveryKey::new(key)?) {
                     (root, _) if root.id() == id => file.roots.push(root),
                     (_, recovery) if recovery.id() == id => file.recovery.push(recovery),
@@ -76,17 +76,17 @@ impl KeyFile {
         self.roots.first().filter(|_| self.recovery.is_empty())
     }
 
-    /// The newest recovery key in it.
+    /// The newest recovery key in this file.
     pub fn recovery_key(&self) -> Option<&RecoveryKey> {
         self.recovery.first()
     }
 
-    /// The ids of the recovery keys in it, newest first.
+    /// The ids of the recovery keys in this file, newest first.
     pub fn recovery_ids(&self) -> Vec<String> {
         self.recovery.iter().map(RecoveryKey::id).collect()
     }
 
-    /// The ids of the older keys in a recovery key's file. They open backups that were made before the newest key.
+    /// The ids of the older keys in a recovery key's file. Those keys open backups that predate the newest key.
     pub fn older_ids(&self) -> Vec<String> {
         let Some((_, older)) = self.recovery.split_first() else {
             return Vec::new();
@@ -100,7 +100,8 @@ impl KeyFile {
         KeyFile::default().with_recovery_key(key, None)
     }
 
-    /// The text of a file that holds a new recovery key, this file's keys, and `first`, the cluster's first root key.
+    /// The text of a file that holds the recovery key `new`, all keys of this file, and `first`. `first` is the
+    /// cluster's first root key.
     pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
         let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
         let mut add = |id: &str, key: &[u8; 32]| {

@@ -1,4 +1,6 @@
-//! The keys that a process has opened, by id.
+//! Holds the keys that a process has decrypted, and looks them up by id.
+//!
+//! A `Ring` is an encrypted set of keys. To "open" a ring means to decrypt it.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -21,7 +23,8 @@ use crate::root_key::fingerprint;
 use crate::wrap::Body;
 use crate::{Error, KeyFile, KeyProvider, RecoveryKey, RootKey, Secret, provider, random, recovery};
 
-/// A ring that could not be opened is not tried again for this long. Many tenants' key objects may hold the same ring.
+/// How long to wait before retrying a ring that could not be opened. The key objects of many tenants may hold the same
+/// ring, so without this delay the failing attempt would be repeated for each tenant.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Decrypts secrets by key id, and encrypts them with the current root key.
@@ -35,7 +38,7 @@ struct Inner {
     file: KeyFile,
     /// `None` until the cluster's keys are first changed.
     active: Option<(Arc<Ring>, Body)>,
-    /// Pending rings, and those that came with a backup.
+    /// The decrypted keys of rings that are not active, such as pending rings and rings that came with a backup.
     others: HashMap<Hash, Body>,
 }
 
@@ -83,9 +86,9 @@ impl KeyRing {
         KeyRing { inner: RwLock::new(inner), failures: Mutex::default() }
     }
 
-    /// Loads the keys. `active` and `pending` are the rings in a node's folder; offline commands have none.
+    /// Loads the keys. `active` and `pending` are the rings in a node's folder. Offline commands pass `None` for both.
     ///
-    /// It may call the provider. If there are rings, one of them must open.
+    /// It may call the provider. If rings are given, at least one of them must be opened successfully.
     pub fn load(file: KeyFile, active: Option<Ring>, pending: Option<Ring>) -> Result<KeyRing, Error> {
         let active = active.or_else(|| file.ring.clone());
         let keys = KeyRing::new(file);
@@ -137,8 +140,9 @@ impl KeyRing {
 
     /// Decrypts a ring. Tries the key file, then the providers of the key file and of the active ring, then `trusted`.
     ///
-    /// The ring's own provider is not called unless it is passed as `trusted`. A ring from a backup store is not
-    /// authenticated yet, so it could name an attacker's address, which would then receive the credentials.
+    /// The provider that `ring` itself names is called only if it is passed as `trusted`. A ring from a backup store
+    /// is not authenticated yet, so it could name an attacker's address. Calling that address would send the
+    /// provider's credentials to the attacker.
     fn unlock(&self, ring: &Ring, trusted: Option<&Provider>) -> Result<Body, Error> {
         let file = self.inner.read().file.clone();
         let active = self.ring();
@@ -196,7 +200,8 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Opens a pending ring through its own provider, which shows that this node could start with it.
+    /// Opens a pending ring through the provider that the ring names. Success shows that this node could start with
+    /// that ring.
     pub fn stage(&self, ring: &Ring) -> Result<(), Error> {
         let roots = self.inner.read().file.roots.clone();
         let key = provider::unwrap_key(&ring.provider, &roots, &ring.wrapped_key)?;
@@ -218,7 +223,7 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Forgets every key that is not in the active ring, the pending ring or the key file.
+    /// Forgets all keys except the keys of the active ring, the pending ring and the key file.
     pub fn forget_others(&self, pending: Option<&Ring>) {
         let pending = pending.map(digest::of);
         self.inner.write().others.retain(|digest, _| Some(*digest) == pending);
@@ -276,7 +281,7 @@ impl KeyRing {
         }
     }
 
-    /// The passphrase of the WAL archive in this folder. `ring` is the copy in the archive's store, if there is one.
+    /// The passphrase of the WAL archive in `folder`. `ring` is the key ring saved in the archive's store, if any.
     pub fn wal_passphrase(
         &self,
         wal_key: u64,
@@ -298,14 +303,16 @@ impl KeyRing {
         self.key(id)
     }
 
-    /// The text of a recovery key file. It also holds the first root key, which opens backups from before the ring.
+    /// The text of a recovery key file. The file also holds the first root key, which is needed for backups that were
+    /// made before the cluster had a key ring.
     pub fn recovery_file(&self, new: &RecoveryKey) -> Zeroizing<String> {
         let inner = self.inner.read();
         let first = inner.first_id().and_then(|id| inner.key(id));
         inner.file.with_recovery_key(new, first)
     }
 
-    /// A proof, bound to one change, that the caller can open the active ring.
+    /// Proves that the caller can open the active ring. The proof is valid only for the change that `subject`
+    /// describes.
     pub fn proof(&self, subject: &str) -> Vec<u8> {
         self.derive(&format!("key_change/{subject}")).to_vec()
     }
@@ -337,7 +344,7 @@ impl KeyProvider for KeyRing {
         key.open(sealed, aad)
     }
 
-    /// Empty if there is no current key.
+    /// The result is empty if there is no current root key.
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>> {
         let inner = self.inner.read();
         inner.current().map(|key| key.derive(purpose)).unwrap_or_default()
@@ -404,7 +411,7 @@ fn locked(ring: &Ring) -> Error {
     let recovery = ring.recovery.as_ref();
     let recovery = recovery.map_or_else(String::new, |wrap| format!(", or the recovery key {}", wrap.id));
     Error::Locked(format!(
-        "the given key does not open its key ring, which is protected by {}; give {own}{recovery}",
+        "the given key does not open the key ring, which is protected by {}; give {own}{recovery}",
         ring.provider
     ))
 }

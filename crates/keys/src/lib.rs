@@ -5,8 +5,8 @@
 //! recovery key ───────┘         ├─► WAL keys ───► the passphrases of WAL archives
 //!                               └─► backup keys ► tenants' later backup keys
 //! ```
-//! Every call is synchronous. A call that may contact a provider is documented as such, and can block for a few
-//! seconds.
+//! Every function is synchronous. A function that calls a provider can block for a few seconds, so its documentation
+//! mentions that call.
 
 mod key_file;
 mod key_ring;
@@ -57,7 +57,7 @@ pub enum Error {
         "key {0} is not in the key ring; give the root.key or the recovery key of the cluster that used it"
     )]
     UnknownKey(String),
-    /// None of the available keys opens a ring.
+    /// A ring cannot be opened with any of the available keys.
     #[error("{0}")]
     Locked(String),
     /// The provider failed or refused. A later attempt may succeed.

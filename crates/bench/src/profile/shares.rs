@@ -1,4 +1,6 @@
-//! Tables of the share of samples by component and by thread, with a column for each load.
+//! Builds tables that show what percentage of a profile's samples belongs to each component and to each thread.
+//!
+//! Each profiled workload has its own column.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +8,10 @@ use super::Profile;
 use super::components::{ELSEWHERE, component_of};
 use super::fold::{Stack, Stacks};
 
-/// A row below this percentage in every load is merged into "other".
+/// A row that is below this percentage in every workload is merged into the row "other".
 const PERCENT_MIN: f64 = 0.5;
 
-/// Two tables, by component and by thread.
+/// Returns two Markdown tables: the samples by component, and the samples by thread.
 pub fn markdown(profiles: &[Profile]) -> String {
     let by_component = table("Component", profiles, |stack| component_of(&stack.frames).to_owned());
     let threads = table("Thread", profiles, |stack| format!("`{}`", crew(stack.thread)));
@@ -35,7 +37,7 @@ fn crew(thread: &str) -> &str {
     }
 }
 
-/// The percentage of one load's samples in each group that `of` assigns.
+/// Groups one workload's samples by the name that `of` returns, and computes each group's percentage.
 fn percents(stacks: &Stacks, of: impl Fn(&Stack) -> String) -> BTreeMap<String, f64> {
     let all = stacks.count() as f64;
     let mut shares = BTreeMap::new();
@@ -45,7 +47,7 @@ fn percents(stacks: &Stacks, of: impl Fn(&Stack) -> String) -> BTreeMap<String, 
     shares
 }
 
-/// Sorts the rows by their largest share in any load. Small and unclassified rows are merged into a last row.
+/// Sorts the rows by their largest share in any workload. Small and unclassified rows are merged into a last row.
 fn rows(columns: &[BTreeMap<String, f64>]) -> Vec<(String, Vec<f64>)> {
     let mut rows = BTreeMap::new();
     for (nth, column) in columns.iter().enumerate() {
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_per_load_and_small_ones_are_merged() {
+    fn shares_are_computed_per_workload_and_small_rows_are_merged() {
         let profile = |load, folded| Profile { load, stacks: Stacks::of_folded(folded) };
         let text = markdown(&[
             profile(

@@ -1,4 +1,4 @@
-//! Runs a benchmark at its smallest size, to check that it still works. No time is asserted.
+//! Runs a benchmark at its smallest size, to check that it still works. The measured times are not checked.
 
 use std::process::Command;
 

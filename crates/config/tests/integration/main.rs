@@ -1,4 +1,4 @@
-//! Tests of layers, units and error messages, on settings shaped like those of the servers.
+//! Tests of layers, units and error messages, with sample settings that resemble the registry's and the agent's.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -44,7 +44,7 @@ struct Job {
     calls_per_s: u64,
 }
 
-/// Loads settings from the text of a file, which errors call `app.toml`.
+/// Writes `text` to a file and loads the settings. In error messages, the file's path is shortened to `app.toml`.
 fn load(text: &str, env: &[(&str, &str)], flags: &[&str]) -> Result<Layered<Config>, String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("app.toml");
@@ -62,7 +62,7 @@ fn load(text: &str, env: &[(&str, &str)], flags: &[&str]) -> Result<Layered<Conf
 }
 
 #[test]
-fn durations_and_sizes_take_a_unit_and_the_old_keys_keep_working() {
+fn durations_and_sizes_accept_a_unit_in_the_value_or_in_the_key() {
     for (written, understood) in [
         ("every = '90d'", "every_ms = 7776000000"),
         ("every_ms = 7776000000", "every_ms = 7776000000"),
@@ -86,7 +86,7 @@ fn durations_and_sizes_take_a_unit_and_the_old_keys_keep_working() {
 }
 
 #[test]
-fn a_later_layer_wins_in_either_spelling_and_is_named_as_the_source() {
+fn a_later_layer_sets_the_value_and_its_source_however_the_key_is_spelled() {
     let file = "\u{feff}port = 7\r\nwebhook = 'hush'\npeers = ['::1', '::2']\n[job]\nevery_ms = 1\npause = '5s'\nreserve_mb = 1";
     let env = [
         ("APP_JOB__EVERY", "2h"),
@@ -113,7 +113,7 @@ fn a_later_layer_wins_in_either_spelling_and_is_named_as_the_source() {
 }
 
 #[test]
-fn an_error_names_the_key_what_is_allowed_and_the_file() {
+fn an_error_names_the_key_the_allowed_values_and_the_file() {
     let duration = "job.every: must be a duration with a unit (d, h, m, s or ms)";
     let size = "job.reserve: must be a size with a unit (B, kB, MB, GB or TB)";
     for (text, expected) in [

@@ -1,4 +1,7 @@
-//! Converts members' replication reports, the topology and admission sent in response, and operators' commands.
+//! Converts the messages about replication.
+//!
+//! Members send reports, and receive their group's topology and the list of tenants that may connect. Operators send
+//! commands.
 
 mod policy;
 mod status;
@@ -21,7 +24,8 @@ use crate::{BadField, endpoint, time};
 use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
 
-/// Larger than any group, because a primary may still list standbys that were just removed.
+/// This exceeds the number of members that a group can have, because a primary may still list standbys that were just
+/// removed.
 const STANDBYS_MAX: usize = 16;
 /// This exceeds the number of change streams that a group can have, because a standby may still have old slots.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
@@ -31,23 +35,23 @@ const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 /// The parts of a report that the planner does not need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReportDetails {
-    /// A primary's last flushed WAL, or a standby's last received.
+    /// The last LSN that a primary has flushed, or that a standby has received.
     pub lsn: u64,
-    /// A standby's last replayed WAL.
+    /// The last LSN that a standby has replayed.
     pub replay_lsn: u64,
-    /// A primary: how far each standby's replay is behind.
+    /// The replay lag of each standby. Only a primary reports this.
     pub replay_lags_ms: BTreeMap<Name, u64>,
     pub error: String,
     pub diverged: Option<v1::DivergedWal>,
-    /// A primary: the standbys whose WAL it has removed.
+    /// The standbys that need WAL that the primary has already removed. Only a primary reports this.
     pub lost_slots: BTreeSet<Name>,
     /// The revision of the last reinit request that the member has carried out.
     pub reinit_revision: Revision,
-    /// A primary: the revision of the list of admitted tenants that PostgreSQL is enforcing.
+    /// The revision of the list of admitted tenants that PostgreSQL is enforcing. Only a primary reports this.
     pub admitted_revision: Revision,
-    /// A standby: the change streams' slots that it could use after a promotion.
+    /// The slots of change streams that the member could use after a promotion. Only a standby reports this.
     pub synced_slots: BTreeSet<String>,
-    /// How much WAL a member must keep so that it has everything that is not archived yet.
+    /// How much WAL a member must keep in order to retain all WAL that is not archived yet.
     pub needed_wal_mb: u64,
 }
 
@@ -60,7 +64,7 @@ impl ReportDetails {
     }
 }
 
-/// Converts a report. The caller adds what [`ReportDetails`] holds.
+/// Converts a report. The caller must fill in the fields that belong to [`ReportDetails`].
 pub fn report(from: &Report) -> v1::ReplicationReport {
     let standby = |(name, status): (&Name, &StandbyStatus)| v1::replication_report::Standby {
         name: name.to_string(),
@@ -92,7 +96,8 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
     }
 }
 
-/// Reads a report. A text that is too long is truncated, because refusing the report would block the lease renewal.
+/// Reads a report. A text that is too long is truncated instead of refused, because a refused report would not renew
+/// the primary's lease.
 pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
     let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
     let role = match wire.role() {
@@ -171,8 +176,8 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
-    // Also list the members that the group still waits for, but that have not joined again. Otherwise the caller could
-    // see no peers, and would start as a primary by itself.
+    // Also list the members that have not rejoined yet and that the group still waits for. Without them, the caller
+    // might conclude that it has no peers, and start as a primary by itself.
     let forgotten = replication
         .forgotten_members()
         .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });
@@ -218,16 +223,16 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
 /// An operator's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestedAction {
-    /// The registry's leader checks or chooses the target.
+    /// A switchover. The registry's leader checks the given target, or chooses a target if none is given.
     Switchover(Option<Name>),
     /// The registry's leader looks up which diverged WAL this member has reported.
     DismissWal(Name),
     Other(Action),
-    /// Policy changes, which need neither a standby nor a report.
+    /// Changes to the group's policy. They work even if the group has no standby and no member has reported.
     Policy(Vec<Edit>),
 }
 
-/// Reads what an operator asks for.
+/// Reads the action that an operator requests.
 pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, BadField> {
     let target = |field, to: &str| (!to.is_empty()).then(|| name(field, to)).transpose();
     let action = match wire.ok_or_else(|| BadField::new("action", "is required"))? {

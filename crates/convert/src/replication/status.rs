@@ -1,4 +1,4 @@
-//! Builds the replication status that operators see, from State and the leader's memory.
+//! Builds the replication status that operators see, from State and from the reports that the leader has received.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use super::{ReportDetails, phase, quorum, role};
 use crate::time;
 use reeve_proto::v1;
 
-/// What the registry's leader remembers of one group's reports.
+/// The reports of one group's members, as the registry's leader keeps them in memory.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderView {
     pub seen: Observation,
     /// The details of each report in `seen`.
     pub details: BTreeMap<Name, ReportDetails>,
-    /// The end of the primary's WAL in its last report as a primary, however old that is.
+    /// The end of the primary's WAL, from the last report that it sent as a primary. That report may be of any age.
     pub primary_lsn: Option<u64>,
     /// The role in each report in `seen`.
     pub roles: handover::Roles,
@@ -135,8 +135,9 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
             both.map(|(end, own)| end.saturating_sub(own))
         }
     };
-    // PostgreSQL's `replay_lag` needs two corrections. It stops growing when the standby stops replying, so the time
-    // since the standby stalled is a lower bound. And it keeps its last value after the standby has caught up.
+    // PostgreSQL's `replay_lag` needs two corrections. It stops growing when the standby stops replying, so report at
+    // least the time since the standby stalled. It also keeps its last value after the standby has caught up, so
+    // report 0 if no bytes are left to replay.
     let replay_lag_ms = upstream.zip(replay_lag_bytes).map(|(status, bytes)| {
         let measured = leader.and_then(|leader| view.details.get(leader)?.replay_lags_ms.get(name));
         match bytes {
@@ -153,7 +154,7 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
         role: report.map_or(v1::MemberRole::Unspecified, |report| role(report.role)) as i32,
         timeline: report.map_or(0, |report| report.timeline),
         streaming: upstream.is_some_and(|status| status.streaming),
-        // A standby counts only once the primary has confirmed the new quorum.
+        // A newly added standby counts as part of the quorum only after the primary has confirmed the new quorum.
         in_quorum: replication.quorums.iter().all(|quorum| quorum.standbys.contains(name)),
         readable: replication.readable.contains(name),
         lag_bytes,

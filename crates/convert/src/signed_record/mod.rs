@@ -1,4 +1,4 @@
-//! Signs the registry's statements to agents, and verifies them offline against the root certificate.
+//! Signs the statements that the registry sends to agents, and verifies them offline against the root certificate.
 //!
 //! ```text
 //! statement (MessagePack) | signature of the node's key | chain: the node's leaf, issuing CA
@@ -20,11 +20,12 @@ use rustls::server::danger::ClientCertVerifier;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The prefix of the signed bytes, so that a record's signature cannot be confused with a TLS handshake's.
+/// The signed bytes start with this prefix, because the node's key also signs TLS handshakes. The prefix ensures that
+/// the two kinds of signature cannot be confused.
 const PREFIX: &[u8] = b"reeve record of an agent, format 1\0";
-/// The size of the largest statement, in which all of a tenant's lists are at their limits.
+/// The maximum size of a statement. It is enough for a tenant whose lists all have their maximum length.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
-/// Leaf and issuing CA.
+/// A chain has at most two certificates: the node's leaf and the issuing CA.
 const CHAIN_MAX: usize = 2;
 const CERTIFICATE_BYTES_MAX: usize = 8 * 1024;
 
@@ -80,7 +81,7 @@ pub enum Error {
         "the signer's certificate was not issued by this cluster's CA, or was not valid at the time of signing: {0}"
     )]
     Chain(rustls::Error),
-    #[error("its signer is refused")]
+    #[error("the signer's certificate is refused")]
     Signer(#[from] certificate::Error),
     #[error("it was signed by {0}, but only a registry node may sign records")]
     NotANode(String),
@@ -110,7 +111,7 @@ pub fn sign(statement: &Statement, node: &Credentials) -> Result<SignedRecord, E
 pub struct RecordVerifier {
     cluster: String,
     roots: Roots,
-    /// Roots that were rotated out, and the last revision that may have been signed under them.
+    /// Root certificates that were rotated out, and the highest revision that a record signed under them may have.
     retired: Option<(Arc<dyn ClientCertVerifier>, u64)>,
 }
 
@@ -139,7 +140,7 @@ impl RecordVerifier {
         }
     }
 
-    /// Lets `open_stored` accept records up to `last_revision` under these former roots. `roots_pem` may be empty.
+    /// Adds former roots, which `open_stored` trusts only for records up to `last_revision`. `roots_pem` may be empty.
     pub fn with_retired(mut self, roots_pem: &str, last_revision: u64) -> Result<RecordVerifier, Error> {
         if !roots_pem.is_empty() {
             self.retired = Some((chain_verifier(roots_pem).map_err(Error::Roots)?, last_revision));
@@ -155,7 +156,8 @@ impl RecordVerifier {
         }
     }
 
-    /// Like `open`, for a record from disk, which may have been signed before the root was rotated.
+    /// Verifies a record that was read from disk. Unlike `open`, it also accepts the former roots, because the record
+    /// may have been signed before the root was rotated.
     pub fn open_stored(&self, signed: &SignedRecord) -> Result<(Statement, u64), Error> {
         match (self.open(signed), &self.retired) {
             (Err(Error::Chain(_)), Some((roots, last))) if read(signed)?.revision.0 <= *last => {

@@ -1,4 +1,4 @@
-//! A record verifies only if a node of this cluster signed it and it is unchanged.
+//! Tests that only an unchanged record that a node of this cluster signed passes verification.
 
 use std::time::SystemTime;
 
@@ -148,7 +148,8 @@ fn only_a_node_of_this_cluster_can_sign_a_record() {
     let made = sign(&newer, &cluster.node(1)).unwrap();
     assert!(matches!(open(made), Error::Format(_)));
 
-    // A node's chain with an agent's signature, then a valid signature with another statement.
+    // Two forgeries follow. The first combines a node's chain with an agent's signature. The second attaches a valid
+    // signature to a different statement.
     let node = signed(&cluster.node(1), now());
     let agent = signed(&cluster.client("agent/vn-1"), now());
     let borrowed = SignedRecord { chain: node.chain.clone(), ..agent.clone() };

@@ -23,7 +23,8 @@ pub(super) async fn decrypt(provider: &Provider, wrapped: &str) -> Result<String
     let mut reply =
         send(provider, "Decrypt", json!({ "KeyId": provider.key, "CiphertextBlob": wrapped })).await?;
     if (400..500).contains(&reply.status) && provider.is_kms_alias() {
-        // The alias may point to another key by now. Without a key id, KMS uses the key that the ciphertext names.
+        // The alias may point to another key by now. Retry without a key id, so that KMS uses the key that is
+        // recorded in the ciphertext.
         reply = send(provider, "Decrypt", json!({ "CiphertextBlob": wrapped })).await?;
     }
     result("Decrypt", &reply, "/Plaintext")

@@ -1,4 +1,4 @@
-//! Checks what an agent signed with its own key.
+//! Verifies messages that an agent signed with its own key.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::certificate::Certificate;
 use crate::credentials::chain_verifier;
 use crate::spiffe::Kind;
 
-/// The name of the agent whose certificate, the first of `chain`, verifies the signature. It does not check who issued
-/// that certificate.
+/// Verifies the signature with the first certificate of `chain`, and returns the name of the agent in that
+/// certificate. This function does not check the certificate's issuer.
 pub fn signer(message: &[u8], signature: &[u8], chain: &[Vec<u8>]) -> Option<String> {
     let leaf = chain.first()?;
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
@@ -24,7 +24,7 @@ pub fn signer(message: &[u8], signature: &[u8], chain: &[Vec<u8>]) -> Option<Str
     }
 }
 
-/// Whether the chain leads to one of these roots, and was valid at this time.
+/// Whether the chain was issued under one of the roots in `roots_pem`, and was valid at the time `at_ms`.
 pub fn is_issued_under(chain: &[Vec<u8>], roots_pem: &str, at_ms: u64) -> bool {
     let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     let (Some((leaf, above)), Ok(roots)) = (chain.split_first(), chain_verifier(roots_pem)) else {

@@ -1,4 +1,5 @@
-//! The bundle of trusted roots, which every certificate chain carries: leaf, issuing CA, then each root.
+//! Reads and updates the bundle of trusted roots. Every certificate chain includes the bundle: a chain consists of the
+//! leaf, the issuing CA, and then all the roots.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -19,8 +20,9 @@ pub fn of_chain(chain_pem: &str) -> String {
     join(blocks(chain_pem).iter().skip(2))
 }
 
-/// The roots to trust after the registry has returned this chain: the chain's roots, plus the roots of other clusters
-/// in `trusted_pem`. If this cluster's roots have not changed, `trusted_pem` is returned unchanged.
+/// Returns the roots to trust after the registry has sent `chain_pem`. The chain's roots replace this cluster's roots
+/// in `trusted_pem`, and the roots of other clusters are kept. If this cluster's roots have not changed, `trusted_pem`
+/// is returned unchanged.
 pub fn updated(trusted_pem: &str, chain_pem: &str) -> String {
     let carried = of_chain(chain_pem);
     let wanted = blocks(&carried);
@@ -76,7 +78,8 @@ fn join<'a, 'b: 'a>(blocks: impl Iterator<Item = &'a Block<'b>>) -> String {
     blocks.flat_map(|block| [block.text, "\n"]).collect()
 }
 
-/// Splits roots into those of the same cluster as `roots`, and the others.
+/// Splits `trusted_pem` into two lists: the roots that belong to the same cluster as `roots`, and the roots of other
+/// clusters.
 fn split<'a>(trusted_pem: &'a str, roots: &[Block<'_>]) -> (Vec<Block<'a>>, Vec<Block<'a>>) {
     let cluster = roots.first().and_then(organization);
     blocks(trusted_pem).into_iter().partition(|block| organization(block) == cluster)
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_replaces_the_clusters_roots_and_leaves_others() {
+    fn a_chain_replaces_its_own_clusters_roots_and_keeps_foreign_roots() {
         let now = SystemTime::now();
         let (old, new) = (ca::root("hospital", now).unwrap(), ca::next_root("hospital", now).unwrap());
         let foreign = ca::root("bank", now).unwrap();

@@ -29,7 +29,7 @@ pub const SERVICE_TTL: Duration = DAY;
 pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3_600);
 /// By default, how long a person can go without running a command before their certificate expires.
 pub const PERSON_IDLE: Duration = Duration::from_secs(DAY.as_secs() * 30);
-/// The CLI renews its certificate once the certificate has this age.
+/// The CLI renews its certificate once the certificate is this old.
 pub const CLI_RENEWS_AFTER: Duration = Duration::from_secs(3_600);
 pub const PERSON_TTL: Duration = PERSON_IDLE.saturating_add(CLI_RENEWS_AFTER);
 /// How far a certificate's start is backdated. The certificate is then accepted even if the issuer's clock is an hour
@@ -57,7 +57,7 @@ pub enum Usage {
 }
 
 impl Usage {
-    /// For a node that is reached at these `host:port` addresses.
+    /// The usage for a node that is reached at these `host:port` addresses.
     pub fn node_at(addresses: [&str; 2]) -> Usage {
         let host = |address: &str| {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -114,7 +114,8 @@ pub fn root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
     named_root(&format!("{cluster} root"), cluster, now)
 }
 
-/// Makes a root that replaces another. Its name differs, because some TLS libraries choose a root by name alone.
+/// Makes a root to replace the current root. The new root gets a different name, because some TLS libraries choose a
+/// root by name alone.
 pub fn next_root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
     let mut suffix = [0u8; 4];
     rand::fill(&mut suffix).map_err(|_| Error::Randomness)?;
@@ -128,12 +129,12 @@ fn named_root(name: &str, cluster: &str, now: SystemTime) -> Result<Authority, E
     Ok(Authority { cert_pem: cert.pem(), key_pem: Zeroizing::new(key.serialize_pem()) })
 }
 
-/// Makes an issuing CA under a root. It can sign leaves and no further CA.
+/// Makes an issuing CA under a root. The issuing CA can sign leaves, but not other CAs.
 pub fn issuing(root: &Authority, cluster: &str, now: SystemTime) -> Result<Authority, Error> {
     issuing_for(root, cluster, now, ISSUING_TTL)
 }
 
-/// Like `issuing`, with another lifetime. The CA never outlasts the root.
+/// Like `issuing`, but with the lifetime `ttl`. The CA never expires later than the root.
 pub fn issuing_for(
     root: &Authority,
     cluster: &str,
@@ -210,12 +211,13 @@ pub fn default_ttl(kind: &Kind) -> Duration {
     }
 }
 
-/// Checks that a request could be signed. Call this before recording anything for the requester.
+/// Checks that a certificate request is valid, without issuing a certificate. Call this before recording anything for
+/// the requester.
 pub fn check_request(csr_pem: &str) -> Result<(), Error> {
     proven_key(csr_pem).map(drop)
 }
 
-/// Whether a certificate can hold this host.
+/// Checks that `host` is a DNS name or an IP address, so that a certificate can list it.
 pub fn check_host(host: &str) -> Result<(), Error> {
     host_name(host).map(drop)
 }

@@ -89,8 +89,8 @@ impl Certificate {
         of_cluster(self.spiffe()?, cluster)
     }
 
-    /// The identity of a server. It must be a node, allow server authentication, and belong to `cluster` if one is
-    /// given.
+    /// The identity of a server. The certificate must identify a node and allow server authentication. If `cluster` is
+    /// given, the node must belong to that cluster.
     pub fn answerer(&self, cluster: Option<&str>) -> Result<SpiffeId, Error> {
         if !self.server_auth {
             return Err(Error::Usage("servers"));
@@ -106,7 +106,7 @@ impl Certificate {
     }
 }
 
-/// Finds the certificate with the pinned key in a chain. It must have a valid self-signature.
+/// Searches a chain for a certificate that has the pinned key and a valid self-signature.
 pub fn pinned_root<'a>(
     chain: &'a [CertificateDer<'a>],
     pin: &SpkiPin,
@@ -121,7 +121,7 @@ pub fn pinned_root<'a>(
     chain.iter().find(is_root).ok_or(Error::Pin)
 }
 
-/// The names and addresses that a server may be reached by, from the first certificate of a chain.
+/// The DNS names and IP addresses that the first certificate of a chain lists.
 pub fn hosts(chain_pem: &str) -> Result<Vec<String>, Error> {
     let malformed = |why: String| Error::Malformed(why);
     let der = CertificateDer::from_pem_slice(chain_pem.as_bytes()).map_err(|e| malformed(e.to_string()))?;

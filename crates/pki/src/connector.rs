@@ -41,7 +41,8 @@ pub enum ExpectedNode {
 /// The timeouts and HTTP/2 window sizes of a channel.
 #[derive(Clone, Debug)]
 pub struct Tuning {
-    /// The timeout for TCP and TLS together. It doubles after each consecutive timeout, up to four times this value.
+    /// The timeout for the TCP connect and the TLS handshake together. Each time an attempt times out, the next
+    /// attempt gets twice as long, up to four times this value.
     pub connect_patience: Duration,
     /// The interval between pings on an idle connection.
     pub ping_every: Duration,
@@ -79,8 +80,8 @@ pub fn connector(credentials: &Credentials, expect: ExpectedNode) -> Result<Conn
     Ok(Connector::new(builder.with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone())))))
 }
 
-/// A connector for joining a cluster, without a client certificate. The server's chain must lead to a self-signed root
-/// with the pinned key.
+/// A connector for joining a cluster, without a client certificate. The server must chain to a self-signed root that
+/// has the pinned key.
 pub fn pinned(pin: SpkiPin) -> Result<Connector, rustls::Error> {
     anonymous(Trust::Pin(pin))
 }
@@ -105,7 +106,7 @@ pub fn channel(
     connector: Connector,
     tuning: &Tuning,
 ) -> Result<Channel, tonic::transport::Error> {
-    // tonic needs a scheme, but the connector uses TLS regardless of it.
+    // tonic needs a URI scheme. The connector uses TLS even though the scheme is `http`.
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
         .http2_keep_alive_interval(tuning.ping_every)
         .keep_alive_timeout(tuning.ping_patience)
@@ -140,7 +141,8 @@ impl Connector {
         }
     }
 
-    /// Dials one address outside of tonic, under the same checks.
+    /// Opens a TLS connection to one address without using tonic. The server is verified in the same way as for a
+    /// channel.
     pub async fn dial(&self, host: &str, port: u16) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is not a valid host name"))

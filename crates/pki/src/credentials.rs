@@ -73,7 +73,7 @@ impl Credentials {
         self.replace(Held::build(chain, key, roots)?)
     }
 
-    /// Replaces chain and key, under the roots that are trusted already.
+    /// Replaces the chain and the key, and keeps the trusted roots.
     pub fn renew_pem(&self, chain: &str, key: &str) -> Result<(), Error> {
         self.replace(Held::build(chain, key, &self.held().roots_pem)?)
     }
@@ -154,7 +154,8 @@ impl Credentials {
         Ok((signer.sign(message)?, chain))
     }
 
-    /// Verifies certificate chains against the roots that are trusted now. It is not part of the client's API.
+    /// Returns a verifier that checks certificate chains against the currently trusted roots. This method is not part
+    /// of the client's API.
     #[doc(hidden)]
     pub fn chain_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         self.0.load().clients.clone()
@@ -210,7 +211,7 @@ impl Held {
     }
 }
 
-/// Verifies certificate chains against these roots.
+/// Returns a verifier that checks certificate chains against these roots.
 pub fn chain_verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     Ok(WebPkiClientVerifier::builder_with_provider(read_roots(roots_pem)?, provider()).build()?)
 }
@@ -233,8 +234,9 @@ pub(crate) fn certificates(pem: &str, what: &'static str) -> Result<Vec<Certific
     }
 }
 
-/// Checks a chain against the trusted roots, so that a chain that every peer would refuse fails at load time. The check
-/// uses the midpoint of the leaf's lifetime, so that an expired certificate can still be loaded and then renewed.
+/// Checks a chain against the trusted roots at load time. Otherwise a bad chain would be noticed only when peers
+/// refuse it. The check uses the midpoint of the leaf's lifetime as the current time, so that an expired certificate
+/// can still be loaded and then renewed.
 fn leads_to_roots(
     chain: &[CertificateDer<'_>],
     leaf: &Certificate,

@@ -89,12 +89,12 @@ pub struct KeyedPermit<K: Hash + Eq + Clone> {
 }
 
 impl<K: Hash + Eq + Clone> KeyedPermit<K> {
-    /// The key that it counts for.
+    /// The key that this permit is counted against.
     pub fn holder(&self) -> &K {
         &self.holder
     }
 
-    /// How many units it holds.
+    /// How many units this permit holds.
     pub fn size(&self) -> usize {
         self.size
     }

@@ -4,7 +4,7 @@
 //! token ─► csr ─► ca (the leader signs) ─► credentials ─┬─► listener   (verifies the client)
 //!                                                       └─► connector  (verifies the node)
 //! ```
-//! Not in this crate: encryption of the issuing key (it arrives decrypted), the list of join tokens, and authorization.
+//! Other crates encrypt and decrypt the issuing key, keep the list of join tokens, and authorize calls.
 
 pub mod agent_signature;
 pub mod bundle;

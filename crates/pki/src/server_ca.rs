@@ -1,4 +1,5 @@
-//! Reads the CA file of an external PostgreSQL server, in the forms that providers offer and people save.
+//! Reads the CA file of an external PostgreSQL server. The file may be DER or PEM, and the PEM may have been
+//! re-encoded or reformatted when someone saved it.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,7 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
-/// Amazon's bundle for all regions has about 170 KB, and a system's bundle about 220 KB.
+/// The size limit for the certificates as PEM. For comparison, Amazon's bundle for all regions is about 170 KB, and an
+/// operating system's bundle is about 220 KB.
 pub const PEM_BYTES_MAX: usize = 256 << 10;
 /// Larger than `PEM_BYTES_MAX`, because a file may also hold comments, or be UTF-16.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -48,7 +48,7 @@ impl JoinToken {
         Ok(JoinToken { id: hex::encode(id), secret, pin, second_pin: None })
     }
 
-    /// Reads a token. Only the one spelling that `Display` writes is accepted.
+    /// Parses a token. Only the exact format that `Display` writes is accepted.
     pub fn parse(text: &str) -> Result<JoinToken, Error> {
         let (text, second_pin) = match text.rsplit_once('_') {
             Some((first, pin)) if first.len() == TOKEN_CHARS => (first, Some(pin)),
@@ -74,7 +74,7 @@ impl JoinToken {
         })
     }
 
-    /// The public part: 12 hexadecimal digits that name the token in lists and in State.
+    /// The public part: 12 hexadecimal digits that identify the token in lists and in the registry's state.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -84,13 +84,13 @@ impl JoinToken {
         self.pin
     }
 
-    /// The same token, which also trusts the root with this pin.
+    /// Adds the pin of a second root, so that the joining process trusts either root.
     pub fn with_second_pin(mut self, pin: SpkiPin) -> JoinToken {
         self.second_pin = Some(pin);
         self
     }
 
-    /// The fingerprints of all roots that it trusts.
+    /// The fingerprints of all roots that the joining process trusts.
     pub fn pins(&self) -> impl Iterator<Item = SpkiPin> + use<> {
         [self.pin].into_iter().chain(self.second_pin)
     }
@@ -105,7 +105,7 @@ impl JoinToken {
         Sha256::digest(self.secret.as_ref()).into()
     }
 
-    /// Whether a stored hash is this token's, compared in constant time.
+    /// Whether a stored hash matches this token's secret. The comparison takes constant time.
     pub fn matches(&self, secret_hash: &[u8]) -> bool {
         constant_time::verify_slices_are_equal(&self.secret_hash(), secret_hash).is_ok()
     }

@@ -1,4 +1,5 @@
-//! TLS certificate verifiers: one for a server's clients, one for the nodes that a client dials.
+//! TLS certificate verifiers. A server checks its clients with `ClientVerifier`, and a client checks the nodes that it
+//! dials with `NodeVerifier`.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
@@ -34,7 +35,8 @@ impl ClientCertVerifier for ClientVerifier {
         self.auth != ClientAuth::Optional
     }
 
-    // Hints would reveal the CAs' names to unauthenticated clients, and each client has only one certificate anyway.
+    // Send no hints, because they would reveal the CAs' names to unauthenticated clients. Hints help a client choose
+    // among its certificates, and each client has only one.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

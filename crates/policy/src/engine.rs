@@ -13,10 +13,10 @@ use reeve_domain::{State, Tenant, TenantId};
 use crate::rule::{self, Rule};
 use crate::{ActionSpec, Subject, Verdict, evaluate};
 
-/// Each cache is cleared at this many entries.
+/// The size limits of the two caches. A cache is cleared when it reaches its limit.
 const SUBJECTS_MAX: usize = 20_000;
 const VERDICTS_MAX: usize = 200_000;
-/// Stands for any slug, or for any labels, that no rule names.
+/// In a cache key, this placeholder replaces the slugs and labels that no rule names.
 const OTHER: &str = "\0";
 
 /// A set of policies.
@@ -25,7 +25,8 @@ pub struct Engine {
     actions: &'static [ActionSpec],
     positions: HashMap<&'static str, usize>,
     rules: Vec<Rule>,
-    /// For each action, the rules whose head includes it.
+    /// For each action, the indexes of the rules whose head matches that action. A rule's head is its `(principal,
+    /// action, resource)` part.
     rules_of: Vec<Vec<usize>>,
     /// The name of a stored policy that cannot be parsed. If set, everything is forbidden.
     broken: Option<Arc<str>>,
@@ -48,7 +49,7 @@ struct Subjects {
 struct KnownSubject {
     number: u64,
     subject: Subject,
-    /// For each action, whether any rule's head includes it and this caller.
+    /// For each action, whether the head of any rule matches both that action and this caller.
     is_restricted: Vec<bool>,
 }
 
@@ -68,7 +69,7 @@ pub struct Scope {
 }
 
 impl Engine {
-    /// Parses policies, given by name and text, that were validated earlier.
+    /// Parses policies that were validated earlier. Each policy is a pair of its name and its text.
     pub fn new(actions: &'static [ActionSpec], policies: &[(&str, &str)]) -> Arc<Engine> {
         let parsed = rule::with_large_stack(|| {
             let mut rules = Vec::new();
@@ -140,13 +141,14 @@ impl Engine {
 }
 
 impl Scope {
-    /// False if no rule can forbid this action to the caller.
+    /// Whether any rule could forbid the caller to perform this action.
     pub fn restricts(&self, action: &str) -> bool {
         let position = self.engine.positions.get(action);
         position.is_none_or(|at| self.known.is_restricted[*at])
     }
 
-    /// The minutes since the caller signed in, if a rule uses them. Verdicts can change when this value changes.
+    /// The number of minutes since the caller signed in, if any rule uses this value. Verdicts can change when the
+    /// value changes.
     pub fn sign_in_minutes(&self) -> Option<u64> {
         self.known.subject.sign_in_minutes
     }
@@ -154,8 +156,9 @@ impl Scope {
     /// Resources with the same key get the same verdicts.
     pub fn key(&self, resource: &Resource) -> ResourceKey {
         let engine = &self.engine;
-        // Labels that no rule spells out all get the same verdicts, so they are replaced by `OTHER`. This holds because
-        // a rule can match a label only against a string literal: no other attribute contains a '='.
+        // A label has the form `key=value`, and no other attribute contains a '='. So a label can only equal a string
+        // literal in a rule. The rules therefore cannot distinguish labels that appear in no rule, and `OTHER`
+        // replaces all such labels.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
             if engine.words.contains(&label) { label } else { OTHER.to_owned() }
@@ -173,7 +176,8 @@ impl Scope {
         }
     }
 
-    /// The attributes of [`Scope::key`] as one string. A write needs about ten decisions, so this allocates only once.
+    /// The attributes of [`Scope::key`] as one string. This function runs for each decision, and one write needs about
+    /// ten decisions. To keep that cheap, it allocates only once.
     fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
         let engine = &self.engine;
         let slug = if engine.tells_slugs_apart || slug.is_empty() { slug } else { OTHER };
@@ -197,7 +201,7 @@ impl Scope {
         self.decide_parts(action, &resource.slug, &resource.region, &resource.labels)
     }
 
-    /// The verdict on `Resource::of_id`, without copying the tenant's labels.
+    /// Like calling `decide` with `Resource::of_id`, but does not copy the tenant's labels.
     pub fn decide_tenant(&self, action: &str, state: &State, id: &TenantId) -> Verdict {
         match state.tenants.get(id) {
             Some(tenant) => self.decide_row(action, state, tenant),
@@ -205,7 +209,7 @@ impl Scope {
         }
     }
 
-    /// The verdict on `Resource::of`, without copying the tenant's labels.
+    /// Like calling `decide` with `Resource::of`, but does not copy the tenant's labels.
     pub fn decide_row(&self, action: &str, state: &State, tenant: &Tenant) -> Verdict {
         self.decide_parts(action, tenant.slug.as_str(), Resource::region_of(state, tenant), &tenant.labels)
     }

@@ -31,7 +31,8 @@ pub(crate) fn verdict(
     }
 }
 
-/// The name of the first rule that forbids. Cedar skips a rule whose evaluation fails, but here such a rule forbids.
+/// The name of the rule that forbids the request. If several rules forbid it, returns the name that sorts first. A
+/// rule whose evaluation fails counts as forbidding the request, although Cedar itself would skip that rule.
 fn forbidding(
     rules: &[&Rule],
     subject: &Subject,
@@ -64,7 +65,7 @@ fn forbidding(
     Ok(response.diagnostics().reason().map(name_of).chain(failed).min())
 }
 
-/// Whether the rule's head can include this caller.
+/// Whether the principal constraint in the rule's head matches this caller.
 pub(crate) fn concerns(rule: &Rule, subject: &Subject) -> bool {
     let is =
         |uid: &EntityUid| uid.type_name().basename() == kind(subject) && uid.id().unescaped() == subject.name;

@@ -27,24 +27,25 @@ pub use schema::{entities, schema, validate};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActionSpec {
     pub name: &'static str,
-    /// The action groups that contain it.
+    /// The action groups that contain this action.
     pub groups: Vec<&'static str>,
 }
 
-/// What a policy can know about a caller.
+/// The attributes of a caller that a policy can use.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
-    /// The entity's id in rules: `ann`.
+    /// The id by which rules refer to the caller, such as `ann` in `Person::"ann"`.
     pub name: String,
     pub role: Role,
-    /// From the identity provider.
+    /// The caller's groups, as reported by the identity provider.
     pub groups: BTreeSet<String>,
     pub source: IpAddr,
-    /// `None` without single sign-on.
+    /// The number of minutes since the caller signed in. `None` if the caller did not use single sign-on.
     pub sign_in_minutes: Option<u64>,
 }
 
-/// What the policies decide. A refusal names its policy.
+/// The policies' decision on a request. `NeedsApproval` and `Forbidden` hold the name of the policy that caused the
+/// decision.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Allowed,

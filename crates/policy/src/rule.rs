@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::ActionSpec;
 
-/// The maximum depth of an expression. Each `&&` and `||` of a chain counts.
+/// The maximum depth of an expression. In a chain such as `a && b || c`, each operator adds one level.
 const DEPTH_MAX: usize = 40;
-/// The stack size for Cedar's parser and validator. It is large because they recurse, and Cedar checks the depth of an
-/// expression only after it has built the syntax tree.
+/// The stack size for Cedar's parser and validator, which are both recursive. `DEPTH_MAX` does not prevent a stack
+/// overflow, because Cedar checks an expression's depth only after building the syntax tree.
 const STACK_BYTES: usize = 256 << 20;
 
 /// Why a policy cannot be applied.
@@ -21,7 +21,7 @@ const STACK_BYTES: usize = 256 << 20;
 pub struct Invalid(pub(crate) String);
 
 impl Invalid {
-    /// Cedar's error with its line and its advice.
+    /// Formats a Cedar error, with the line number and Cedar's help text.
     pub(crate) fn at(text: &str, error: &dyn Diagnostic) -> Invalid {
         let offset = error.labels().and_then(|mut labels| labels.next()).map(|label| label.offset());
         let before = offset.and_then(|offset| text.get(..offset));
@@ -32,18 +32,18 @@ impl Invalid {
     }
 }
 
-/// One `forbid`.
+/// One `forbid` statement of a policy.
 #[derive(Debug)]
 pub(crate) struct Rule {
     /// The policy's name, and the rule's `@id` if it has one.
     pub name: Arc<str>,
     pub policy: Policy,
-    /// Every string in it, attribute names included.
+    /// Every string in the rule, including attribute names.
     pub words: BTreeSet<String>,
 }
 
 impl Rule {
-    /// Whether the rule's head includes this action.
+    /// Whether the action constraint in the rule's head matches this action.
     pub(crate) fn covers(&self, action: &ActionSpec) -> bool {
         let is = |uid: &EntityUid| uid.id().unescaped() == action.name;
         let contains = |uid: &EntityUid| is(uid) || action.groups.contains(&uid.id().unescaped());
@@ -104,7 +104,7 @@ fn collect(value: &Value, words: &mut BTreeSet<String>) {
     }
 }
 
-/// Runs `work` on a thread of its own, and waits for it.
+/// Runs `work` on a new thread with a stack of `STACK_BYTES`, and waits for the result.
 pub(crate) fn with_large_stack<T: Send>(
     work: impl FnOnce() -> Result<T, Invalid> + Send,
 ) -> Result<T, Invalid> {

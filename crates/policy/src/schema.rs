@@ -16,7 +16,7 @@ entity Tenant, Fleet { slug: String, region: String, labels: Set<String> };
 type Call = { source: ipaddr, sign_in_minutes: Long, approved: Bool };
 ";
 
-/// Policies do not apply to nodes and agents.
+/// The roles that a policy may name. Nodes and agents are left out, because policies do not apply to them.
 const ROLES: [Role; 4] = [Role::Service, Role::Operator, Role::Auditor, Role::Admin];
 
 /// The schema in Cedar's syntax.
@@ -43,8 +43,9 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
     rule::with_large_stack(|| {
         let rules = rule::parse("", text)?;
         rules.iter().try_for_each(|rule| check_names(actions, rule))?;
-        // Cedar validates each rule once per action in the schema. All actions have the same types, so a smaller schema
-        // is enough: the actions that a rule names, plus one action for each combination of action groups.
+        // Cedar validates each rule once per action in the schema, so a smaller schema saves time. All actions have
+        // the same principal, resource and context types, so most actions can be left out. Keep the actions that a
+        // rule names, plus one action for each combination of action groups.
         let mut kinds = BTreeSet::new();
         let is_named = |action: &ActionSpec| rules.iter().any(|rule| rule.words.contains(action.name));
         let needed = actions.iter().filter(|action| kinds.insert(action.groups.clone()) || is_named(action));

@@ -82,7 +82,7 @@ fn a_rule_can_use_each_attribute() {
 }
 
 #[test]
-fn a_caller_without_single_sign_on_exceeds_any_sign_in_age() {
+fn a_caller_without_single_sign_on_exceeds_any_limit_on_sign_in_minutes() {
     let subject = Subject { sign_in_minutes: None, ..ann() };
     let scope =
         scope("forbid (principal, action, resource) when { context.sign_in_minutes > 600 };", subject);
@@ -90,7 +90,7 @@ fn a_caller_without_single_sign_on_exceeds_any_sign_in_age() {
 }
 
 #[test]
-fn approval_lifts_only_the_rules_that_ask_for_it() {
+fn approval_satisfies_only_the_rules_that_require_approval() {
     let text = r#"
         @id("two") forbid (principal, action in Action::"destroy", resource) unless { context.approved };
         @id("never") forbid (principal, action, resource == Tenant::"held");"#;
@@ -102,7 +102,7 @@ fn approval_lifts_only_the_rules_that_ask_for_it() {
 }
 
 #[test]
-fn a_policy_that_cannot_be_parsed_or_evaluated_forbids() {
+fn a_policy_that_cannot_be_parsed_or_evaluated_forbids_the_request() {
     let overflow =
         "forbid (principal, action, resource) when { context.sign_in_minutes * 9223372036854775807 < 0 };";
     let fleet = Resource::default();

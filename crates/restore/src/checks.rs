@@ -1,4 +1,5 @@
-//! Finds what a restored server may lack: transactions after a jump of its clock, and the rows of unlogged tables.
+//! Checks a restored server for two kinds of missing data: the rows of unlogged tables, and transactions that replay
+//! left out because the original server's clock jumped.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -69,7 +70,8 @@ pub(crate) async fn read_wal(
     Ok(())
 }
 
-/// The WAL segments from `lsn` on, given the output of `pgbackrest repo-ls`. A timeline ends where a later one begins.
+/// Lists the WAL segments from shortly before `lsn` to the end of the archive. `files` is the output of `pgbackrest
+/// repo-ls`. Once a newer timeline begins, the remaining segments of older timelines are left out.
 fn segments_from(files: &str, lsn: u64) -> Vec<String> {
     let mut newest: BTreeMap<u64, Segment> = BTreeMap::new();
     for segment in pgbackrest::segments(files) {

@@ -22,7 +22,7 @@ pub enum Error {
     Unreadable,
     #[error("pgBackRest finds no base backup: {0}")]
     NoBaseBackup(String),
-    #[error("the archive has no commit after that time, or lacks a WAL segment before it")]
+    #[error("the archive has no commit after that time, or an earlier WAL segment is missing")]
     TimeNotReached,
     /// A file, a program or a statement failed.
     #[error("{0}")]

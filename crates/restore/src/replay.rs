@@ -26,12 +26,12 @@ const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissi
     archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
     lc_messages = 'C'\ntimezone = 'UTC'\n";
 
-/// The time of the last replayed commit, where replay ended, and the databases.
+/// Selects the time of the last replayed commit, the LSN at which replay ended, and the names of the tenant databases.
 const RESTORED: &str = "SELECT coalesce(to_json(pg_last_xact_replay_timestamp()) #>> '{}', ''), \
     (pg_last_wal_replay_lsn() - '0/0')::int8, \
     array(SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' ORDER BY 1)";
 
-/// What a server holds after its replay.
+/// The state of a server after replay.
 pub(crate) struct Replayed {
     /// Empty if no transaction was replayed.
     pub last_commit: String,
@@ -75,7 +75,8 @@ impl Target {
             databases,
         };
         // An unlogged sequence created during replay is unreadable until crash recovery resets it from its init fork.
-        // So flush that fork with a checkpoint, then crash the server and start it again.
+        // So run a checkpoint to flush the init fork to disk. Then crash the server and start it again, to force
+        // crash recovery.
         sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;
         connection.close().await.map_err(failed)?;
         stop(server, Signal::QUIT).await?;
@@ -86,7 +87,7 @@ impl Target {
         }
     }
 
-    /// Waits until PostgreSQL accepts sessions.
+    /// Starts PostgreSQL, and waits until it accepts sessions.
     async fn start(&self, bin_dir: &Path, options: &[String], log_name: &str) -> Result<Child, Error> {
         let log_path = self.folder.join(log_name);
         let log = fs::File::create(&log_path).map_err(failed)?;

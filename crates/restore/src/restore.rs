@@ -1,4 +1,5 @@
-//! Restores a base backup and replays the WAL. It does both again if the server's clock has jumped.
+//! Restores a base backup and replays the WAL. If a jump of the original server's clock made replay stop too early,
+//! both steps are repeated.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,20 +19,20 @@ use crate::target::Target;
 pub struct Request<'a> {
     /// pgBackRest's configuration for reading the archive.
     pub config: &'a str,
-    /// Where PostgreSQL's programs are. `None`: where Debian and Red Hat install them.
+    /// The folder with PostgreSQL's programs. With `None`, the default folders of Debian and Red Hat are searched.
     pub bin_dir: Option<&'a Path>,
-    /// `None`: the end of the archive.
+    /// The time to restore to. With `None`, replay runs to the end of the archive.
     pub time: Option<jiff::Timestamp>,
 }
 
 /// The stages of a restore, for progress reports.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
-    /// The archive has a base backup, and this machine has its version of PostgreSQL.
+    /// The archive has a base backup, and the matching version of PostgreSQL is installed on this machine.
     ArchiveRead,
     Restoring,
     Replaying,
-    /// The server's clock has jumped, so the first replay stopped too early.
+    /// The restore is repeated, because a jump of the original server's clock made the first replay stop too early.
     RestoringAgain,
 }
 
@@ -67,8 +68,8 @@ impl Target {
 
         let list = ["repo-ls", "--recurse", "archive/reeve"].map(str::to_owned);
         let files = self.pgbackrest(&list).await?;
-        // If the newest timeline's history file is lost, do not name an older timeline as the target. A base backup of
-        // the newest timeline can then still be restored.
+        // If the newest timeline's history file is lost, `newest_timeline` can return an older timeline. In that case
+        // set no target timeline, so that a base backup from the newest timeline can still be restored.
         let written = info.newest_segment().map_or(0, |segment| segment.timeline);
         let timeline = newest_timeline(&files).filter(|timeline| *timeline >= written);
 
@@ -77,7 +78,7 @@ impl Target {
         let mut restore = pgbackrest::restore_args(&self.folder).map_err(failed)?;
         restore.push(format!("--process-max={}", cores.min(16)));
         if let Some((_, time)) = stop.setting() {
-            // With these, pgBackRest chooses a base backup from before that time.
+            // These options make pgBackRest choose a base backup from before the target time.
             restore.extend(["--type=time".to_owned(), format!("--target={time}")]);
         }
         self.pgbackrest(&restore).await?;
@@ -95,7 +96,8 @@ impl Target {
             if let Some(lsn) = check.replay_to() {
                 report(Step::RestoringAgain);
                 for name in ["data", "tablespaces"] {
-                    // Ignore a failure here. pgBackRest reports it, by refusing a folder that is not empty.
+                    // The error can be ignored. If files remain, the next command fails, because pgBackRest refuses
+                    // to restore into a non-empty folder.
                     let _ = fs::remove_dir_all(self.folder.join(name));
                 }
                 self.pgbackrest(&restore).await?;
@@ -114,8 +116,8 @@ impl Target {
     }
 }
 
-/// The newest timeline in the output of `pgbackrest repo-ls`. PostgreSQL's own search would stop at the first missing
-/// history file.
+/// The newest timeline that has a history file in the output of `pgbackrest repo-ls`. PostgreSQL can search for the
+/// newest timeline itself, but its search stops at the first missing history file.
 fn newest_timeline(files: &str) -> Option<u32> {
     let names = files.lines().filter_map(|path| path.rsplit('/').next()?.strip_suffix(".history"));
     names.filter_map(|name| u32::from_str_radix(name, 16).ok()).max()

@@ -1,4 +1,4 @@
-//! The folder that a server is restored into, and the programs that run as its owner.
+//! Creates the folder that a server is restored into, and runs programs as the folder's owner.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, chown};
@@ -16,7 +16,7 @@ const OUT_BYTES_MAX: usize = 90;
 /// The new folder and its owner.
 pub struct Target {
     pub(crate) folder: PathBuf,
-    /// `None`: the user of this process.
+    /// The owner's user id and group id. `None` means that the user of this process owns the folder.
     owner: Option<(u32, u32)>,
 }
 
@@ -47,12 +47,12 @@ impl Target {
         self.owner.is_some()
     }
 
-    /// Removes pgBackRest's configuration, and the whole folder unless the server was restored.
+    /// Removes pgBackRest's configuration. If the server was not restored, also removes the whole folder.
     pub fn clean_up(self, is_restored: bool) {
         // The configuration holds the passphrase and the bucket's keys.
         let _ = fs::remove_file(self.folder.join(CONFIG_FILE));
         if !is_restored {
-            // This command created the folder, and a partial restore is of no use.
+            // The folder is safe to remove, because `Target::create` made it. A partial restore is of no use.
             let _ = fs::remove_dir_all(&self.folder);
         }
     }

@@ -17,7 +17,8 @@ pub enum Error {
 
 /// Encrypts and decrypts with one key.
 ///
-/// The associated data (`aad`) names where an envelope is stored, so one that is copied elsewhere does not decrypt.
+/// The associated data (`aad`) names the location at which an envelope is stored. An envelope that is copied to
+/// another location is read with a different `aad`, so it does not decrypt.
 #[derive(Clone)]
 pub struct EnvelopeKey {
     key: Arc<LessSafeKey>,
@@ -70,7 +71,7 @@ impl EnvelopeKey {
     }
 }
 
-/// Derives secrets that are always the same for one key and one purpose.
+/// Derives secrets from a key. The same key and purpose always give the same secret.
 #[derive(Clone, Debug)]
 pub struct DerivationKey(hmac::Key);
 

@@ -15,7 +15,8 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use url::{Host, Url};
 
-/// Starts a client for one server. It trusts only the CAs in `ca_file`, or the public ones if that path is empty.
+/// Returns a builder for an HTTP client that connects to one server. The client trusts only the CAs in `ca_file`. If
+/// that path is empty, it trusts the public CAs.
 ///
 /// `timeout` limits the time to connect, the time until the response begins, and each pause within the response.
 pub fn builder(server: &Url, ca_file: &Path, timeout: Duration) -> Result<ClientBuilder, String> {
@@ -51,10 +52,12 @@ pub(crate) fn builder_with_tls(server: &Url, tls: ClientConfig, timeout: Duratio
         .user_agent(concat!("reeve/", env!("CARGO_PKG_VERSION")))
         .redirect(redirect::Policy::none())
         .http1_only()
-        // Requests are rare, and a connection that a firewall has dropped meanwhile would cost a timeout.
+        // Keep no idle connections. Requests are rare, so a firewall may drop an idle connection. The next request on
+        // that connection would then time out.
         .pool_max_idle_per_host(0)
         .connect_timeout(timeout);
-    // Plain HTTP to a loopback address is safe only while it stays on this machine, so it must bypass any proxy.
+    // A plain HTTP request to a loopback address must bypass any proxy. Otherwise the unencrypted request could leave
+    // this machine.
     match server.scheme() == "http" && is_loopback(server.host()) {
         true => builder.no_proxy(),
         false => builder,

@@ -1,6 +1,6 @@
 //! TLS settings for connecting to the receiver of a webhook or a change stream: trusted CAs and the client certificate.
 //!
-//! No error repeats any part of a PEM file.
+//! Error messages never quote any part of a PEM file.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// An empty `ca_pem` trusts the public CAs and this host's. `identity_pem` is empty, or has a client certificate,
-    /// its chain and its key.
+    /// If `ca_pem` is empty, the public CAs and this host's CAs are trusted. `identity_pem` is either empty, or holds
+    /// a client certificate with its chain and its key.
     pub fn new(ca_pem: &str, identity_pem: &str) -> Result<Tls, String> {
         let roots = match ca_pem.is_empty() {
             true => default_roots(),
@@ -59,7 +59,7 @@ impl Tls {
                     "renew the server's certificate"
                 }
                 _ if format!("{why:?}").contains("CaUsedAsEndEntity") => {
-                    "the server's certificate must not be a CA's: make it with CA:FALSE, and name its issuer with --ca-file"
+                    "the server's certificate must not be a CA certificate; create it with CA:FALSE, and name its issuer with --ca-file"
                 }
                 _ => "name its CA with --ca-file",
             }),
@@ -108,8 +108,8 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// The public CAs and the host's CAs. The latter come from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else from the system
-/// trust store. A container may have none.
+/// The public CAs and the host's CAs. The host's CAs come from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or else from the
+/// system trust store. A container may have no CAs of its own.
 fn default_roots() -> RootCertStore {
     let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

@@ -25,7 +25,8 @@ async fn leader_shuts_down_in_order_and_waits_only_for_calls_in_progress() -> Re
     let other = fleet.nodes().iter().find(|node| node.id() != first.id());
     let other = other.context("there is no other node")?;
 
-    // Two endless streams, and one call in progress that is blocked until the test reads more.
+    // Open two endless streams, and start a snapshot download. The download stays in progress until the test reads
+    // more of it.
     let mut watch = watch(first).await?;
     let mut tail = tail(first).await?;
     let mut copy = copy(&fleet, first).await?;
@@ -133,7 +134,7 @@ async fn ends<T>(stream: &mut Streaming<T>) -> Result<tonic::Status> {
     }
 }
 
-/// The current leader, which must not be the stopping node.
+/// Returns the current leader. Fails if the stopping node is still the leader.
 async fn leader_of(fleet: &Fleet, stopping: &Node) -> Result<std::sync::Arc<Node>> {
     let mut others = fleet.nodes().iter().filter(|node| node.id() != stopping.id());
     let other = others.next().context("there is no other node")?;

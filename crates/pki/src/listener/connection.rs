@@ -20,7 +20,8 @@ struct ConnectionState {
     is_cut: AtomicBool,
     connection: AtomicWaker,
     is_watched: AtomicBool,
-    /// The sends in flight, counted by the value that `phase` had when they began. Each stall check flips `phase`.
+    /// Two counters of sends in flight. A new send is counted in `in_flight[phase]`. Each stall check flips `phase`
+    /// between 0 and 1.
     in_flight: [AtomicUsize; 2],
     phase: AtomicUsize,
 }
@@ -44,14 +45,14 @@ impl ConnectionHandle {
         is_first
     }
 
-    /// Counts a send as in flight until the result is dropped.
+    /// Counts a send as in flight until the returned guard is dropped.
     pub fn in_flight(self) -> InFlight {
         let phase = self.0.phase.load(Ordering::Relaxed);
         self.0.in_flight[phase].fetch_add(1, Ordering::Relaxed);
         InFlight { line: self, phase }
     }
 
-    /// Returns a monitor to the first caller only, since a connection needs just one.
+    /// Returns a stall monitor on the first call, and `None` on later calls. A connection needs only one monitor.
     pub fn watch(&self) -> Option<StallMonitor> {
         let is_watched = &self.0.is_watched;
         let is_first = !is_watched.load(Ordering::Relaxed) && !is_watched.swap(true, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Limits a listener's connections and concurrent handshakes, in total and for each caller.
 //!
-//! - A connection over the limit gets a rejection slot for a moment, so that the client learns why and when to retry.
-//!   If no rejection slot is free, the connection is closed at once.
+//! - A connection over the limit stays open briefly in a "rejection slot", so that the client can receive an error that
+//!   gives the reason and when to retry. If no rejection slot is free, the connection is closed at once.
 //! - Connections that have sent nothing wait in a bounded queue, without a handshake permit. When the queue is full,
 //!   the oldest is dropped.
 //! - Agents and nodes have reserved slots, so they can connect when other callers fill the listener.
@@ -37,7 +37,8 @@ const REJECTING_PER_ADDRESS: usize = 64;
 /// slots in addition to `ConnectionLimits::connections`.
 pub const RESERVED_MAX: usize = 512;
 const RESERVED_EACH: usize = 16;
-/// The number of per-address handshake semaphores. Addresses are hashed onto them, so some share one.
+/// The number of semaphores that limit handshakes per address. An address's hash selects its semaphore, so some
+/// addresses share a semaphore.
 const LINES: usize = 1_024;
 
 /// The limits of one listener.
@@ -73,7 +74,8 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// The key by which a client's address is counted. For IPv6 it is the /64, since a client usually controls all of it.
+/// The key for the per-address limits. For IPv6 the key is the /64 prefix, because one client usually controls every
+/// address in its /64.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(own) => IpAddr::V6(Ipv6Addr::from_bits(own.to_bits() & !u128::from(u64::MAX))),
@@ -101,7 +103,8 @@ struct Shared {
 /// The permits that a connection holds until it is closed.
 pub(crate) struct ConnectionPermits {
     _seats: HeldPermit,
-    /// The limit that this connection exceeded. Its calls are rejected with that reason.
+    /// The limit that this connection exceeded, if any. The connection's calls are then rejected with this limit as
+    /// the reason.
     pub(crate) excess: Option<LimitReached>,
 }
 
@@ -143,7 +146,8 @@ impl ConnectionLimiter {
         }))
     }
 
-    /// Takes the permit for a new connection. `None` if even the slots for rejected connections are taken.
+    /// Takes the permit for a new connection. Returns `None` if the connection is over a limit and no rejection slot
+    /// is free.
     pub(crate) fn admit(&self, address: IpAddr) -> Option<ConnectionPermits> {
         match self.0.by_address.take(network(address)) {
             Ok(seat) => Some(ConnectionPermits { _seats: HeldPermit::Shaking(seat), excess: None }),
@@ -151,8 +155,8 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Counts a connection for its principal after the handshake. `None` if it is over a limit, and even the slots for
-    /// rejected connections are taken.
+    /// After the handshake, counts a connection against its principal's limit. Returns `None` if the connection is
+    /// over a limit and no rejection slot is free.
     pub(crate) fn recognise(
         &self,
         held: ConnectionPermits,
@@ -179,7 +183,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// A reserved slot, if the principal is an agent or a node. Tenants depend on these being able to connect.
+    /// Takes a reserved slot, if the principal is an agent or a node. Agents and nodes must be able to connect,
+    /// because tenants depend on them.
     fn reserved(&self, principal: Option<&SpiffeId>) -> Option<ConnectionPermits> {
         let hand = principal.filter(|id| matches!(id.kind(), Kind::Agent(_) | Kind::Node(_)))?;
         Some(ConnectionPermits {
@@ -215,7 +220,8 @@ impl ConnectionLimiter {
     }
 }
 
-/// Connections that have not sent a ClientHello. A real client sends it at once, so the oldest is dropped first.
+/// Connections that have not sent a ClientHello. When the queue is full, the oldest connection is dropped. It is the
+/// least likely to be a real client, because real clients send their ClientHello at once.
 struct PreHandshakeQueue {
     most: usize,
     waiting: Mutex<QueueState>,
@@ -371,7 +377,7 @@ mod tests {
         for one in &mut half_done {
             assert!(futures::poll!(one.as_mut()).is_pending());
         }
-        // A handshake that waits for the client's next message continues when that arrives.
+        // This handshake waits for the client's next message, and continues when the message arrives.
         let (answer, answered) = oneshot::channel();
         let mut honest = Box::pin(
             limiter.shake(address, hello(), |()| async move { answered.await.map_err(io::Error::other) }),

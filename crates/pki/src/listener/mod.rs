@@ -49,13 +49,14 @@ const READY_CONNECTIONS_MAX: usize = 64;
 /// The pause after a failed accept, such as when the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether a caller without a certificate is let through the handshake.
+/// Whether a client must present a certificate in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     Required,
     /// For the peer listener: the client must present a node's certificate.
     NodesOnly,
-    /// For the listener that joining clients use. Without a certificate, handlers see `spiffe: None`.
+    /// For the listener that clients use to join the cluster. If a client has no certificate, handlers see `spiffe:
+    /// None`.
     Optional,
 }
 
@@ -64,16 +65,17 @@ pub enum ClientAuth {
 pub struct Peer {
     pub spiffe: Option<SpiffeId>,
     pub cert_sha256: Option<[u8; 32]>,
-    /// When its certificate was signed.
+    /// When the client's certificate was signed.
     pub issued: Option<SystemTime>,
     pub addr: SocketAddr,
-    /// The limit that this connection exceeded. If set, its calls must be rejected.
+    /// The limit that this connection exceeded. If this field is set, the connection's calls must be rejected.
     pub excess: Option<LimitReached>,
     pub line: ConnectionHandle,
 }
 
-/// TLS for a listener. Certificate, roots and revocations are read from `credentials` at each handshake.
-/// No tickets and no session store: a resumed session would skip the revocation check.
+/// Builds a listener's TLS configuration. The certificate, roots and revocations are read from `credentials` at each
+/// handshake. Session tickets and the session store are disabled, because a resumed session would skip the revocation
+/// check.
 pub fn server_config(
     credentials: &Credentials,
     auth: ClientAuth,
@@ -91,8 +93,8 @@ pub fn server_config(
 }
 
 /// A stream of accepted and identified connections, for tonic's `serve_with_incoming`. Dropping the stream closes the
-/// listener. Pass the same `credentials` as for `config`: a connection whose certificate is revoked while it is open
-/// then fails at its next read or write.
+/// listener. Pass the same `credentials` that `config` was built from. If a client's certificate is later revoked in
+/// `credentials`, the client's open connections fail at their next read or write.
 pub fn incoming(
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -241,7 +243,8 @@ impl AsyncWrite for TlsConn {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A client that has stopped reading blocks the connection here, so `cut` must be noticed here too.
+        // If the client has stopped reading, the connection waits in this flush. So the flush must also check whether
+        // `ConnectionHandle::cut` has been called.
         self.peer.line.check(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }

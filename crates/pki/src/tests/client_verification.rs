@@ -46,7 +46,7 @@ async fn a_plaintext_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn a_bad_certificate_is_refused_even_where_none_is_needed() {
+async fn a_bad_certificate_is_refused_even_if_auth_is_optional() {
     for auth in [ClientAuth::Required, ClientAuth::Optional] {
         let foreign = |_: &Cluster| Some(Cluster::new("hospital").client("svc/ehr"));
         let error = knock(auth, foreign).await.unwrap_err();
@@ -85,12 +85,12 @@ async fn certificates_with_wrong_names_or_usages_are_refused() {
     assert_eq!(
         honest,
         Ok(ours.to_owned()),
-        "a well-formed forged leaf must pass, or the cases prove nothing"
+        "a forged leaf with a valid name and usage must be accepted, or the refusals above prove nothing"
     );
 }
 
 #[tokio::test]
-async fn a_leaf_cannot_sign_another() {
+async fn a_leaf_cannot_sign_another_certificate() {
     let error = knock(ClientAuth::Required, |cluster| {
         let middle = cluster.client("svc/ehr");
         let key = KeyPair::generate().unwrap();

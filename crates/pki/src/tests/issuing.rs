@@ -36,7 +36,8 @@ fn a_corrupted_request_never_certifies_another_key() {
     let csr = KeyRequest::generate().unwrap().csr_pem;
     let honest = spki(issue(&csr).unwrap());
     let der = CertificateSigningRequestDer::from_pem_slice(csr.as_bytes()).unwrap().to_vec();
-    // The last bytes hold the algorithm and the signature, and are not signed. The parser may tolerate a flip there.
+    // The signature does not cover the last bytes, which hold the algorithm and the signature itself. The parser may
+    // tolerate a flipped bit in those bytes.
     let signed = der.len() - 90;
     for at in 0..der.len() {
         let mut bent = der.clone();

@@ -73,7 +73,7 @@ impl Cluster {
         self.leaf_at(&format!("node/{number}"), &usage, HOUR, now())
     }
 
-    /// A leaf that our own code would never issue, signed by the true issuing key.
+    /// Signs a leaf with the real issuing key, but with arbitrary names and usages that `Issuer` might never issue.
     fn forged(&self, uris: &[&str], uses: &[Eku]) -> Leaf {
         let key = KeyPair::generate().unwrap();
         let signing = KeyPair::from_pem(&self.issuing.key_pem).unwrap();
@@ -91,7 +91,8 @@ impl Cluster {
         Credentials::from_pem(&leaf.chain, &leaf.key, &self.root.cert_pem).unwrap()
     }
 
-    /// An attacker's client: it sends whatever it has, and checks only that it reached this cluster.
+    /// A plain rustls client, such as an attacker could use. It presents `leaf` without validating it, and trusts this
+    /// cluster's root.
     fn bare_client(&self, leaf: Option<&Leaf>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.root.cert_pem.as_bytes()).unwrap()).unwrap();

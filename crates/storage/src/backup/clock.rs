@@ -12,11 +12,12 @@ use tokio::process::Command;
 
 use super::wal::parse_lsn;
 
-/// Concurrent transactions are logged slightly out of order, so a smaller step is not a jump.
+/// The smallest change of time that counts as a jump. Smaller changes are normal, because concurrent transactions are
+/// logged slightly out of order.
 pub const JUMP_MIN_MICROS: i64 = 5_000_000;
 /// Jumps further than this from the target are ignored.
 pub const NEAR_MICROS: i64 = 3_600_000_000;
-/// How many segments are read before the one in which replay stopped.
+/// The check begins this many segments before the segment in which replay stopped.
 pub const SEGMENTS_BEFORE: u64 = 2;
 /// The maximum number of segments that are read after the clock has passed the target.
 const SEGMENTS_AFTER: u64 = 128;
@@ -24,7 +25,7 @@ const JUMPS_MAX: usize = 64;
 
 const RESTORE_POINT: &str = "reeve clock ";
 
-/// A step of a clock. All times here are in microseconds since the Unix epoch.
+/// A sudden change of a clock's time. All times in this module are in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Jump {
     pub from: i64,
@@ -99,7 +100,7 @@ fn parse(line: &str) -> Option<Record> {
     })
 }
 
-/// Checks the WAL around the position at which a replay to a time has stopped.
+/// Looks for clock jumps in the WAL, around the position at which a point-in-time replay stopped.
 #[derive(Debug, Default)]
 pub struct Check {
     target: i64,
@@ -131,12 +132,13 @@ struct Skipped {
 }
 
 impl Check {
-    /// Replay has ended at `stop_lsn`, after a transaction that is dated `last_replayed`.
+    /// Starts a check of a replay that ended at `stop_lsn`. `last_replayed` is the time of the last replayed
+    /// transaction.
     pub fn new(target: i64, stop_lsn: u64, last_replayed: Option<i64>) -> Check {
         Check { target, stop_lsn, last_replayed, ..Check::default() }
     }
 
-    /// Takes the next record.
+    /// Processes the next WAL record.
     pub fn read(&mut self, record: Record) {
         match record {
             Record::TransactionEnd { lsn, time } => self.read_transaction(lsn, time),
@@ -156,8 +158,9 @@ impl Check {
 
     /// The position of the last transaction to include, if replay should continue.
     ///
-    /// Replay continues only if every skipped transaction is dated after the last replayed one. The user can then still
-    /// exclude the additional transactions, by restoring to a time just before the earliest skipped one.
+    /// Replay continues only if every skipped transaction is dated after the last replayed transaction. This condition
+    /// ensures that the user can still get the result of the first replay, by restoring to a time just before the
+    /// earliest skipped transaction.
     pub fn replay_to(&self) -> Option<u64> {
         let skipped = self.skipped.filter(|_| !self.has_prepared)?;
         let is_in_order = self.last_replayed.is_none_or(|last| last < skipped.earliest);
@@ -170,15 +173,15 @@ impl Check {
             |jump: Jump| format!("the server's clock jumped from {} to {}", show(jump.from), show(jump.to));
         let skipped = self.skipped.map(|skipped| match self.replay_to() {
             Some(_) => format!(
-                "{}. Replay went past transactions dated after the requested time, to include {} dated before it. To \
-                 leave out both sets, restore to {}",
+                "{}. To include {} transactions dated before the requested time, replay also applied some that are \
+                 dated after that time. To leave out both sets, restore to {}",
                 jumped(skipped.after),
                 skipped.count,
                 show(skipped.earliest - 1)
             ),
             None => format!(
-                "{}. Replay stopped at the first transaction dated after the requested time, without {} later ones \
-                 dated before it. To include them, restore to a time after {}",
+                "{}. Replay stopped at the first transaction dated after the requested time. It left out {} later \
+                 transactions that are dated before the requested time. To include them, restore to a time after {}",
                 jumped(skipped.after),
                 skipped.count,
                 show(skipped.after.from)
@@ -236,7 +239,7 @@ impl Check {
     }
 }
 
-/// A time as `--time` accepts it.
+/// Formats a time in the form that `--time` accepts.
 pub fn show(micros: i64) -> String {
     jiff::Timestamp::from_microsecond(micros).map_or_else(|_| micros.to_string(), |time| time.to_string())
 }
@@ -247,7 +250,8 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    /// Each transaction's position is its index, and the target is second 100.
+    /// Checks a WAL whose transactions are dated `seconds`. Each transaction's LSN is its index in `seconds`. The
+    /// target time is second 100.
     fn check(seconds: &[i64]) -> Check {
         let stop = seconds.iter().position(|time| *time > 100).unwrap();
         let last = seconds[..stop].last().map(|time| time * SECOND);
@@ -260,15 +264,15 @@ mod tests {
     }
 
     #[test]
-    fn replay_continues_only_past_a_clock_that_ran_ahead() {
+    fn replay_is_extended_only_if_the_clock_ran_ahead() {
         let cases: [(&[i64], Option<u64>, &str); 7] = [
             (&[90, 101, 110], None, ""),
             // Concurrent transactions.
             (&[90, 101, 99, 102], None, ""),
-            (&[90, 692, 95, 99, 101, 100], Some(3), "to include 2 dated"),
+            (&[90, 692, 95, 99, 101, 100], Some(3), "To include 2 transactions"),
             (&[90, 692, 93, 694, 95, 101], Some(4), "1970-01-01T00:01:32.999999Z"),
             // The clock passes the target twice.
-            (&[90, 120, 60, 99, 101], None, "without 2 later ones"),
+            (&[90, 120, 60, 99, 101], None, "left out 2 later transactions"),
             (&[90, 692, 110], None, "up to 582 s older or newer"),
             (&[90, 30, 101], None, "up to 60 s older or newer"),
         ];
@@ -288,7 +292,8 @@ mod tests {
     fn the_check_covers_an_hour() {
         assert!(check(&[90, 9_000, 12_000]).wants_segment());
         assert!(!check(&[90, 101, 3_702]).wants_segment());
-        // While the clock is before the target, more transactions may need to be included.
+        // The limit on segments applies only after the clock has passed the target. Until then, any further segment
+        // may hold transactions that should be included.
         for (seconds, wanted) in [([10, 692, 700], 128), ([10, 692, 20], 999)] {
             let mut check = check(&seconds);
             assert_eq!((0..999).filter(|_| check.wants_segment()).count(), wanted);

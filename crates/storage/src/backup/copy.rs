@@ -21,12 +21,13 @@ pub(super) struct Fallback {
     repository: Shared<BoxFuture<'static, Result<Repository, StoreError>>>,
     /// The error that caused the first fallback. Once it is set, reads try the copy first.
     cause: OnceLock<StoreError>,
-    /// The first store could not be opened, so `cause` is used as its error for every read.
+    /// Whether the first store could not be opened. If so, only the copy is read, and `cause` is reported as the first
+    /// store's error.
     is_alone: bool,
 }
 
 impl Repository {
-    /// Retries each failed read on the copy.
+    /// Adds a copy to fall back to. A read that fails in this repository is retried on the copy.
     pub fn with_copy(
         self,
         copy: impl Future<Output = Result<Repository, StoreError>> + Send + 'static,
@@ -75,7 +76,8 @@ impl Repository {
         Ok(found)
     }
 
-    /// Copies a backup that `to` lacks. Each object is authenticated, encrypted under the key of `to`, and read back.
+    /// Copies a backup to the repository `to`, unless the backup is already there. Each object is authenticated,
+    /// re-encrypted with the destination's key, written, and read back.
     pub async fn copy_to(&self, backup: &str, to: &Repository) -> Result<(), StoreError> {
         if to.find(backup).await?.is_some() {
             return Ok(());
@@ -123,8 +125,8 @@ impl Repository {
     }
 }
 
-/// Combines the errors of both stores. A backup counts as damaged only if it is damaged in both; otherwise a later
-/// attempt may succeed.
+/// Combines the errors of both stores. A backup counts as damaged only if it is damaged in both stores. If one store
+/// failed for another reason, a later read from that store may succeed.
 pub fn both_failed(first: StoreError, copy: StoreError) -> StoreError {
     let reason = match (first.reason, copy.reason) {
         (Reason::NoKey, Reason::Damaged) => Reason::NoKey,
@@ -133,7 +135,7 @@ pub fn both_failed(first: StoreError, copy: StoreError) -> StoreError {
     StoreError::new(reason, format!("{}; and in its copy: {}", first.what, copy.what))
 }
 
-/// Whether a store has a backup's manifest, and its tenant's key.
+/// Whether a store has both the backup's manifest and the tenant's key.
 pub async fn holds(store: &Store, tenant: &str, backup: &str) -> Result<bool, StoreError> {
     let manifest = store.path(&format!("{ROOT}/{tenant}/{backup}/{KIND}"));
     match store.objects().head(&manifest).await.map_err(failed) {

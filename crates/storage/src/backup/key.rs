@@ -1,4 +1,5 @@
-//! The objects that hold a tenant's keys, encrypted under the root key, and the encrypted key ring.
+//! Reads and writes the key objects in a store: each tenant's key, which is encrypted under the root key, and the
+//! encrypted key ring.
 
 use object_store::ObjectStoreExt;
 
@@ -35,14 +36,14 @@ pub async fn missing_key(store: &Store, tenant: &str, backup: &str) -> StoreErro
     }
 }
 
-/// Stores an encrypted key unless the tenant has one. Returns the one that is stored.
+/// Stores an encrypted key, unless the tenant already has a key. In both cases, returns the key that is in the store.
 pub async fn create_key(store: &Store, tenant: &str, wrapped: &[u8]) -> Result<Vec<u8>, StoreError> {
     create(store, &name(tenant), [header(KIND).as_bytes(), wrapped].concat()).await?;
     let stored = read_key(store, tenant).await?;
     stored.ok_or_else(|| other("the store accepted the tenant's key but does not return it"))
 }
 
-/// Replaces the encrypted key `old`. Does nothing if it was deleted or replaced meanwhile.
+/// Replaces the encrypted key `old` with `new`. Does nothing if the store no longer holds `old`.
 pub async fn replace_key(store: &Store, tenant: &str, old: &[u8], new: &[u8]) -> Result<(), StoreError> {
     if read_key(store, tenant).await?.as_deref() != Some(old) {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The manifest, which commits a backup and lists what a restore must find in it.
+//! A backup's manifest, which lists the contents that a restore must find in the backup. Writing the manifest commits
+//! the backup.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,18 +17,19 @@ pub struct Manifest {
     pub slug: String,
     /// The backup holds what was committed up to this time, in microseconds since the Unix epoch.
     pub data_time_micros: i64,
-    /// The backup was made from the WAL archive for a restore, and does not count as the latest backup.
+    /// Whether the backup was made from the WAL archive, for a point-in-time restore. Such a backup does not count as
+    /// the latest backup.
     pub is_point_in_time: bool,
     pub postgres_version: String,
     pub database_bytes: u64,
     pub schema_version: u32,
-    /// From the same snapshot as the dump, sorted by name.
+    /// The tables, sorted by name. They are read in the same snapshot as the dump.
     pub tables: Vec<Table>,
     /// `None` in a backup of release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
     pub parts: Parts,
-    /// What a backup from the WAL archive lacks, or may lack.
+    /// For a backup made from the WAL archive: warnings about data that is missing or may be missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// For the first backup of an online move: the WAL position at which the move's replication slot begins.
@@ -43,7 +45,8 @@ pub struct Contents {
     pub definitions: Vec<Definition>,
     pub rows: Vec<RowSet>,
     pub large_objects: Digest,
-    /// The materialized views and tables with generated columns whose computed values could not be read.
+    /// The relations whose computed values could not be read, so that a restore must recompute them. Each is a
+    /// materialized view or a table with generated columns.
     pub recomputed: Vec<String>,
 }
 
@@ -86,7 +89,8 @@ pub struct Table {
     /// With its schema, quoted for SQL.
     pub name: String,
     pub rows: u64,
-    /// An order-independent hash of its rows, for a move from or to an agent of release 0.1.
+    /// An order-independent hash of the table's rows. It is used when a tenant moves from or to an agent of release
+    /// 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
 }
@@ -108,8 +112,8 @@ impl Repository {
             Ok(json) => json,
             Err(_) if self.has_other_key(backup).await? => {
                 let why = format!(
-                    "backup {backup} was made with another key: the tenant's current key decrypts none of it. Keep \
-                     a copy of {ROOT}/{}/key, which other backups may need, and put the other key in its place",
+                    "backup {backup} was made with another key, so the tenant's current key cannot decrypt it. Keep \
+                     a copy of {ROOT}/{}/key, which other backups may need. Then replace it with this backup's key",
                     self.tenant
                 );
                 return Err(StoreError::new(Reason::NoKey, why));
@@ -119,8 +123,8 @@ impl Repository {
         serde_json::from_slice(&json).map_err(|_| damaged(&name, "cannot be parsed"))
     }
 
-    /// Whether a backup whose manifest cannot be decrypted was encrypted with another key. If only the manifest were
-    /// damaged, the first part would still decrypt.
+    /// Whether the backup was encrypted with another key. This is called when the manifest cannot be decrypted. If the
+    /// backup's first part still decrypts, the key is right and the manifest is damaged.
     async fn has_other_key(&self, backup: &str) -> Result<bool, StoreError> {
         let mut has_part = false;
         for attempt in folders(&self.store, &format!("{ROOT}/{}/{backup}", self.tenant)).await? {
@@ -154,7 +158,7 @@ impl Repository {
         self.manifest(backup).await
     }
 
-    /// Deletes the parts of a committed backup's other attempts.
+    /// Deletes the parts of every attempt at this backup, except the attempt that was committed.
     pub async fn tidy(&self, backup: &str, committed: &Manifest) -> Result<(), StoreError> {
         for attempt in folders(&self.store, &format!("{ROOT}/{}/{backup}", self.tenant)).await? {
             if attempt != committed.parts.attempt {

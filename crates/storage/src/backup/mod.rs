@@ -30,7 +30,7 @@ use crate::envelope::EnvelopeKey;
 use crate::store::{Reason, Store, StoreError};
 
 const ROOT: &str = "tenants";
-/// No object of a backup is larger, so a larger one is not read into memory.
+/// The size limit for an object of a backup. A larger object counts as damaged, and is not read into memory.
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
 const DELETES_AT_ONCE: usize = 8;
 
@@ -62,7 +62,7 @@ impl Repository {
         self
     }
 
-    /// The ids of its backups, complete or not.
+    /// The ids of the tenant's backups, including incomplete backups.
     pub async fn backups(&self) -> Result<Vec<String>, StoreError> {
         folders(&self.store, &format!("{ROOT}/{}", self.tenant)).await
     }
@@ -76,7 +76,7 @@ impl Repository {
     }
 
     fn open(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
-        let why = "was changed, cut or replaced, or is encrypted with another key";
+        let why = "was changed, truncated or replaced, or is encrypted with another key";
         let mut keys = std::iter::once(&self.key).chain(&self.other_keys);
         keys.find_map(|key| key.open(name.as_bytes(), sealed).ok()).ok_or_else(|| damaged(name, why))
     }
@@ -96,8 +96,8 @@ pub async fn delete(store: &Store, tenant: &str, backup: &str) -> Result<(), Sto
     delete_folder(store, &folder).await
 }
 
-/// The error for a missing object that should exist. If the whole store is empty, the error blames the store's location
-/// and does not report the backup as damaged.
+/// The error for a missing object that should exist. If the store has no backups at all, it may be an unmounted
+/// folder. The error then reports the store as unreachable, and does not report the backup as damaged.
 pub async fn missing(store: &Store, what: &str) -> StoreError {
     match tenants(store).await {
         Ok(tenants) if tenants.is_empty() => empty("backups"),
@@ -114,7 +114,7 @@ pub fn check_mounted(store: &Store) -> Result<(), StoreError> {
     }
 }
 
-/// What the registry knows to be in a store.
+/// The kinds of data that a store should hold, according to the registry.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
     pub backups: bool,
@@ -122,8 +122,8 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Fails if the store is a folder that lacks the expected data. If backups are expected, only they are checked, so
-    /// that lost WAL does not block new backups.
+    /// Fails if the store is a folder that lacks the expected data. If backups are expected, the WAL archives are not
+    /// checked, so that a lost archive does not block new backups.
     pub fn check_mounted(self, store: &Store) -> Result<(), StoreError> {
         match store.folder() {
             _ if self.backups => check_mounted(store),
@@ -172,7 +172,8 @@ pub async fn folders(store: &Store, name: &str) -> Result<Vec<String>, StoreErro
 
 /// Deletes every object below a name.
 pub async fn delete_folder(store: &Store, name: &str) -> Result<(), StoreError> {
-    // A listing would leave out the temporary files of interrupted writes.
+    // In a folder store, remove the directory itself. Deleting only the listed objects would leave the temporary
+    // files of interrupted writes behind.
     if let Some(root) = store.folder() {
         return match tokio::fs::remove_dir_all(root.join(name)).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -36,7 +36,8 @@ impl Parts {
 }
 
 impl Repository {
-    /// Stores all that `dump` yields. `advance` is called with the number of bytes read.
+    /// Reads `dump` to its end, and stores it as parts. After each read, `advance` is called with the number of bytes
+    /// read.
     pub async fn write(
         &self,
         backup: &str,
@@ -74,7 +75,8 @@ impl Repository {
         let (repository, backup, parts) = (self.clone(), backup.to_owned(), parts.clone());
         let fetches = stream::iter(0..parts.count).map(move |number| {
             let name = repository.part_name(&backup, &parts, number);
-            // A task, so that the next part is fetched while the reader is busy with this one.
+            // Fetch in a separate task, so that the next part is downloaded while the reader processes the current
+            // part.
             let fetch = tokio::spawn(repository.clone().fetch_from_either(name));
             async { fetch.await.map_err(other)? }
         });

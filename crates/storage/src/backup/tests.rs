@@ -38,7 +38,7 @@ async fn read(repository: &Repository, backup: &str) -> Result<Vec<u8>, StoreErr
     Ok(parts.concat())
 }
 
-/// The manifest, then the parts.
+/// The paths of a backup's objects. The manifest comes first, followed by the parts.
 fn objects(folder: &Path, tenant: &str, backup: &str, manifest: &Manifest) -> Vec<PathBuf> {
     let folder = folder.join(ROOT).join(tenant).join(backup);
     let parts = (0..manifest.parts.count).map(|n| folder.join(format!("{}/{n:08}", manifest.parts.attempt)));
@@ -183,7 +183,7 @@ async fn a_failed_write_names_the_folder() {
     assert!(error.what.contains(path.to_str().unwrap()), "{error}");
 }
 
-/// A repository with one backup of two parts, and an empty one under another key.
+/// Creates two repositories with different keys. The original holds one backup of `dump`, and the copy is empty.
 async fn original_and_copy(
     folders: &[tempfile::TempDir; 2],
     dump: &[u8],

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// PostgreSQL's default segment size. The agent creates every instance with it.
+/// PostgreSQL's default segment size. Every instance that the agent creates uses this size.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 const SEGMENTS_PER_ID: u64 = (1 << 32) / SEGMENT_BYTES;
 

@@ -16,7 +16,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     sync_folder_of(to)
 }
 
-/// What a power cut may do to a write that has returned.
+/// What happens to the file if the power fails after a write has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// The new content survives.
@@ -64,7 +64,7 @@ impl<'a> AtomicWrite<'a> {
         AtomicWrite { mode, ..self }
     }
 
-    /// Sets the user id and group id. With `None` they are this process's.
+    /// Sets the file's user id and group id. With `None`, the file gets the ids of this process.
     pub fn owner(self, owner: Option<(u32, u32)>) -> Self {
         AtomicWrite { owner, ..self }
     }
@@ -93,7 +93,8 @@ impl<'a> AtomicWrite<'a> {
         if self.create_folder {
             fs::create_dir_all(folder_of(self.path))?;
         }
-        // A file left by a crash or by another user may have the wrong mode, or be a link.
+        // Do not reuse a temporary file that a crash or another user left behind. It may have the wrong mode, or be a
+        // link.
         match fs::remove_file(&self.temporary) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -118,7 +119,7 @@ impl<'a> AtomicWrite<'a> {
     }
 
     fn discard(&self) {
-        // The caller reports the error that stopped the write, not this one.
+        // Ignore a failure to remove the file. The caller reports the error that stopped the write.
         let _ = fs::remove_file(&self.temporary);
     }
 }

@@ -14,7 +14,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// Preallocates space after the end of a file, so that appends succeed even if the disk fills up.
 ///
-/// Fails if more space is needed and the disk is nearly full, so that the last free space is left for other files.
+/// Fails if more space is needed and the disk is nearly full. This leaves the last free space for other files.
 pub fn hold_ahead(file: &File) -> io::Result<()> {
     let about = file.metadata()?;
     if about.blocks() * BLOCK_BYTES >= about.len() + AHEAD_BYTES / 2 {
@@ -42,14 +42,14 @@ pub fn forget_cached(file: &File) {
     }
 }
 
-/// Whether the disk or the quota is full, which may be temporary.
+/// Whether the error reports a full disk or an exceeded quota. Both conditions may be temporary.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Whether the error is a shortage that may be temporary: of disk space, or of file descriptors.
+/// Whether the error reports a shortage of disk space or file descriptors. Such a shortage may be temporary.
 pub fn is_wanting(error: &io::Error) -> bool {
-    // Compared as text, because the Raft log's writer drops the error number.
+    // Compare the errors' messages, because the Raft log's writer does not preserve the error number.
     let handles = [Errno::MFILE, Errno::NFILE].map(|errno| io::Error::from(errno).to_string());
     is_full(error) || handles.contains(&error.to_string())
 }

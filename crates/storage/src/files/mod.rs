@@ -1,7 +1,7 @@
 //! Local files: atomic writes, owner-only permissions, and disk space and errors.
 
 mod atomic;
-// Conditional, because the client also uses this crate on other systems and does not need this module.
+// This module is built only on Linux. The client also uses this crate on other systems, but does not need the module.
 #[cfg(target_os = "linux")]
 mod disk;
 mod private;

@@ -1,6 +1,6 @@
 //! Classifies the failures of an object store.
 //!
-//! A store's error response is never shown in full, because it repeats keys and signatures.
+//! A store's error response is never shown in full, because it can quote the request's keys and signatures.
 
 use std::error::Error;
 use std::fmt;
@@ -197,7 +197,8 @@ fn readable(message: &str) -> String {
     let mut shown = String::new();
     for piece in message.split_inclusive(|c| !is_in_word(c)) {
         let word = piece.trim_end_matches(|c| !is_in_word(c));
-        // Long names such as `AbortMultipartUpload` have lower-case letters and no digits.
+        // Do not mistake a long name such as `AbortMultipartUpload` for a key. A name has lower-case letters and no
+        // digits.
         let is_name = word.contains(char::is_lowercase) && !word.contains(char::is_numeric);
         let is_key = word.len() >= KEY_CHARS_MIN && !is_name;
         shown.push_str(if is_key { "***" } else { word });

@@ -1,7 +1,8 @@
 //! Uses a local folder as an object store.
 //!
-//! The folder is usually a mount. If it is unmounted during a backup, its path leads to an empty folder on the host's
-//! own disk, where writes would succeed and be lost. So a store writes only to the folder that it opened.
+//! The folder is usually a mount. If it is unmounted during a backup, its path then refers to the empty mount point on
+//! the host's own disk. Writes to that path would succeed, but the data would be missing from the store. So a store
+//! writes only to the folder that it opened.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};
@@ -48,7 +49,7 @@ impl Folder {
         &self.path
     }
 
-    /// Fails if the path no longer leads to the folder that was opened.
+    /// Fails if the path no longer refers to the folder that was opened.
     pub(super) async fn check_in_place(&self) -> Result<(), StoreError> {
         let (path, opened) = (self.path.clone(), self.opened());
         let compared = tokio::task::spawn_blocking(move || {
@@ -67,7 +68,8 @@ impl Folder {
         format!("/proc/self/fd/{}", self.handle.as_raw_fd())
     }
 
-    /// Writes through the open handle, because the folder may be unmounted right after the check.
+    /// Writes an object through the open handle. Writing by path would be unsafe, because the folder may be unmounted
+    /// right after `check_in_place`.
     async fn put(
         self,
         name: Name,
@@ -107,8 +109,8 @@ impl ObjectStore for Folder {
         put.await.map_err(|error| wrap(failed(&self.path, error)))?
     }
 
-    /// Checking the mount at the start is enough. The upload ends by renaming its file by path, which fails after an
-    /// unmount.
+    /// The mount needs to be checked only when the upload starts. The upload's last step renames its file by path, and
+    /// that rename fails if the folder has been unmounted since.
     async fn put_multipart_opts(
         &self,
         name: &Name,
@@ -154,7 +156,8 @@ fn wrap(error: StoreError) -> object_store::Error {
     object_store::Error::Generic { store: "folder", source: Box::new(error) }
 }
 
-/// Removes the files of abandoned uploads, which `object_store` names `<name>#<number>`, and returns their number.
+/// Removes the files of abandoned uploads, which `object_store` names `<name>#<number>`. Returns how many files were
+/// removed.
 pub(super) fn abort_uploads(folder: &Path, is_abandoned: impl Fn(&str) -> bool) -> Result<usize, StoreError> {
     let mut aborted = 0;
     for entry in fs::read_dir(folder).map_err(|error| failed(folder, error))? {

@@ -95,7 +95,7 @@ fn task(path: String) -> Result<AmazonS3Builder, String> {
 }
 
 fn container(environment: Environment<'_>, address: String) -> Result<AmazonS3Builder, String> {
-    // Without the file, `object_store` would take the instance's role instead.
+    // Require the token file. Without it, `object_store` would ignore `address` and use the EC2 instance's role.
     let file = environment(HEADER_FILE).ok_or("it needs AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
     Ok(AmazonS3Builder::new()
         .with_http_connector(Transport::direct(private_url(&address, &CONTAINER_HOSTS)?, STS_TIMEOUT)?)
@@ -110,7 +110,8 @@ fn instance(settings: &S3Settings) -> Result<AmazonS3Builder, String> {
         .with_http_connector(Transport::direct(url, TIMEOUT)?))
 }
 
-/// Refuses an address to which a token would cross the network in plain text.
+/// Parses the URL of a credential endpoint. Refuses the URL if a token sent to it would cross the network in plain
+/// text.
 fn private_url(address: &str, local_hosts: &[&str]) -> Result<Url, String> {
     let url = Url::parse(address).map_err(|error| format!("its endpoint is not a URL: {error}"))?;
     let is_local = is_loopback(url.host()) || url.host_str().is_some_and(|host| local_hosts.contains(&host));

@@ -32,7 +32,8 @@ use self::s3::Bucket;
 pub use self::settings::{Inline, S3Settings};
 pub use self::upload::Upload;
 
-/// The objects at one [`Location`]. Open it anew for each operation, because an open store blocks unmounting.
+/// The objects at one [`Location`]. Open a new `Store` for each operation, because a folder cannot be unmounted while
+/// a `Store` has it open.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
@@ -78,7 +79,8 @@ impl Store {
         }
     }
 
-    /// Gets, puts, lists and deletes objects. It is not confined to the prefix: make paths with [`Store::path`].
+    /// The client that gets, puts, lists and deletes objects. The client does not add the store's prefix, so build its
+    /// paths with [`Store::path`].
     pub fn objects(&self) -> &dyn ObjectStore {
         self.objects.as_ref()
     }
@@ -104,7 +106,7 @@ impl Store {
         self.prefix.as_ref()
     }
 
-    /// Whether listings are sorted by name. A folder's are not.
+    /// Whether listings are sorted by name. This is true for a bucket, but not for a folder.
     pub fn lists_in_order(&self) -> bool {
         matches!(self.backend, Backend::Bucket(_))
     }
@@ -127,14 +129,14 @@ impl Store {
         (!name.contains('/')).then(|| name.to_owned())
     }
 
-    /// Starts an object whose size is not known yet.
+    /// Starts uploading an object whose size is not known yet.
     pub fn upload(&self, path: Path) -> Upload {
         Upload::new(self.objects.clone(), path)
     }
 
-    /// Aborts the unfinished uploads whose names `is_abandoned` accepts, and returns their number.
+    /// Aborts each unfinished upload for whose name `is_abandoned` returns true. Returns how many uploads were aborted.
     ///
-    /// Every such name must start with `name_prefix`, which narrows the listing of a bucket.
+    /// Every such name must start with `name_prefix`, because in a bucket only the uploads with that prefix are listed.
     pub async fn abort_uploads(
         &self,
         name_prefix: &str,

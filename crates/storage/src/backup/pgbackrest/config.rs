@@ -11,9 +11,9 @@ pub type Setting = (&'static str, String);
 /// An S3 bucket, and how to reach it.
 pub struct Bucket {
     pub name: String,
-    /// A URL. Empty: Amazon S3 in `region`.
+    /// The endpoint's URL. If it is empty, Amazon S3 in `region` is used.
     pub endpoint: String,
-    /// Empty: `us-east-1`.
+    /// If it is empty, `us-east-1` is used.
     pub region: String,
     /// Puts the bucket's name in the host name, and not in the path.
     pub virtual_hosted: bool,
@@ -29,7 +29,7 @@ pub enum Credentials {
     InstanceRole,
 }
 
-/// `path` is the repository's absolute path, or its prefix in the bucket.
+/// The settings for one repository. `path` is the repository's absolute path, or its prefix in the bucket.
 pub fn repository(path: &Path, passphrase: &str, bucket: Option<Bucket>) -> io::Result<Vec<Setting>> {
     let mut settings =
         vec![("repo1-cipher-type", "aes-256-cbc".to_owned()), ("repo1-cipher-pass", passphrase.to_owned())];
@@ -41,7 +41,8 @@ pub fn repository(path: &Path, passphrase: &str, bucket: Option<Bucket>) -> io::
     Ok(settings)
 }
 
-/// Formats settings for the configuration file. It has no quoting, so a value with a control character is refused.
+/// Formats settings for the configuration file. A value with a control character is refused, because the file format
+/// has no way to escape such a character.
 pub fn lines(settings: &[Setting]) -> Result<String, String> {
     let line = |(name, value): &Setting| match value.contains(char::is_control) {
         true => Err(format!("pgBackRest's {name} cannot hold a control character")),
@@ -75,7 +76,8 @@ impl Bucket {
     }
 }
 
-/// pgBackRest assumes HTTPS for a host without a scheme.
+/// Formats an endpoint for pgBackRest. `https://` is left out, because pgBackRest assumes HTTPS for a host without a
+/// scheme.
 fn endpoint(url: &str, region: &str) -> String {
     match url.trim_end_matches('/').to_ascii_lowercase() {
         url if url.is_empty() => format!("s3.{region}.amazonaws.com"),

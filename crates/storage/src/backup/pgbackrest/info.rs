@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::backup::wal::Segment;
 
-/// The one stanza of a repository.
+/// Information about a repository's stanza. Each repository has exactly one stanza.
 #[derive(Deserialize)]
 pub struct Info {
     /// The finished base backups, oldest first.
@@ -24,7 +24,7 @@ pub struct Backup {
     pub lsn: Span<String>,
     /// In seconds since the Unix epoch, rounded down.
     pub timestamp: Span<i64>,
-    /// Only listed with `--set`.
+    /// pgBackRest lists the databases only if it is run with `--set`.
     #[serde(default, rename = "database-ref")]
     pub databases: Vec<Database>,
 }
@@ -67,7 +67,8 @@ impl Info {
         Ok(info)
     }
 
-    /// The repository's status. The command exits with 0 even if it cannot read the repository.
+    /// The repository's status. Check this status for errors, because `pgbackrest info` exits with 0 even if it cannot
+    /// read the repository.
     pub fn status(&self) -> &Status {
         &self.repo[0].status
     }

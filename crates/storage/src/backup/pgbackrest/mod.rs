@@ -17,7 +17,7 @@ use tokio::process::Command;
 
 use super::wal::Segment;
 
-/// The folder of a store that holds its repositories.
+/// The folder within a store that holds the pgBackRest repositories.
 pub const ROOT: &str = "instances";
 pub const STANZA: &str = "reeve";
 pub const CONFIG_FILE: &str = "pgbackrest.conf";
@@ -42,7 +42,7 @@ pub fn restore_args(folder: &Path) -> io::Result<Vec<String>> {
     ])
 }
 
-/// Keeps this process's environment from configuring pgBackRest or PostgreSQL.
+/// Removes the `PG*` variables from the command's environment, so that they cannot configure pgBackRest or PostgreSQL.
 pub fn clear_environment(command: &mut Command) {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
         command.env_remove(name);
@@ -64,7 +64,7 @@ pub fn summary(error: &str, chars_max: usize) -> String {
     words.chars().filter(|c| !c.is_control()).take(chars_max).collect()
 }
 
-/// pgBackRest takes only absolute paths, without doubled or trailing slashes.
+/// Makes a path absolute, and removes doubled and trailing slashes. pgBackRest accepts paths only in this form.
 pub fn absolute(path: &Path) -> io::Result<PathBuf> {
     Ok(std::path::absolute(path)?.components().collect())
 }

@@ -26,7 +26,8 @@ impl Stop {
     }
 }
 
-/// `pgbackrest` is the start of a shell command, with the configuration file and the stanza.
+/// Builds PostgreSQL's `restore_command`. `pgbackrest` is the start of the shell command, and must already name the
+/// configuration file and the stanza.
 pub fn restore_command(pgbackrest: &str) -> String {
     // Only exit code 1 means that the segment is not in the archive. Map other failures to 255, or PostgreSQL would
     // treat a store outage as the end of the archive.

@@ -1,8 +1,8 @@
-//! The recovery key: an X25519 key whose private half stays in a safe.
+//! The recovery key: an X25519 key pair whose private key is kept offline.
 //!
-//! Nodes encrypt each new ring for this key without holding its private half. Anyone with the public half could forge a
-//! ring that the recovery key opens. So the public half is kept inside the ring's encrypted body, where an attacker who
-//! can read backups does not see it.
+//! Nodes need only the public key to encrypt each new key ring for recovery. This also means that anyone with the
+//! public key could forge a ring that the recovery key decrypts. The public key is therefore stored inside the ring's
+//! encrypted body, which hides it from an attacker who can read backups.
 
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use reeve_domain::digest;
@@ -65,7 +65,7 @@ pub(crate) fn id_of(public: &[u8; 32]) -> String {
     format!("recovery/{}", fingerprint(public))
 }
 
-/// Returns an ephemeral public key, followed by the envelope.
+/// Encrypts `key` for the recovery key `public`. Returns an ephemeral public key, followed by the encrypted `key`.
 pub(crate) fn wrap(public: &[u8; 32], key: &[u8; 32]) -> Result<Vec<u8>, Error> {
     let ephemeral = RecoveryKey::generate()?;
     let sealer = ephemeral.shared_with(public, &ephemeral.public, public);

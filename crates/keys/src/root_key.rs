@@ -11,27 +11,28 @@ use zeroize::Zeroizing;
 
 use crate::{Error, KeyFile, Secret};
 
-/// Encrypts with the current root key, and decrypts with the one that an envelope names.
+/// Encrypts secrets with the current root key. Decrypts each secret with the root key whose id is stored with it.
 pub trait KeyProvider: Send + Sync {
     /// Identifies the current root key without revealing it.
     fn kid(&self) -> String;
 
-    /// Encrypts a secret, bound to `aad`.
+    /// Encrypts a secret, with `aad` as the additional authenticated data.
     fn seal(&self, aad: &str, plain: &[u8]) -> Result<Sealed, Error>;
 
     /// Decrypts a secret, if it was encrypted with the same `aad`.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
 
-    /// The HMAC-SHA256 of `purpose` under the current root key. A rotation changes it, so stored data must not depend
-    /// on it.
+    /// The HMAC-SHA256 of `purpose` under the current root key. The result changes when the root key is rotated, so
+    /// stored data must not depend on the result.
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>>;
 
-    /// Encrypts a secret that is kept outside of the cluster. The ring must be kept with it.
+    /// Encrypts a secret that will be stored outside the cluster. The caller must store the returned ring with it.
     fn seal_for_export(&self, aad: &str, plain: &[u8]) -> Result<(Sealed, Option<Arc<Ring>>), Error> {
         Ok((self.seal(aad, plain)?, None))
     }
 
-    /// Decrypts an exported secret. If its key is not loaded, this opens its ring, which may call the provider.
+    /// Decrypts an exported secret. If the root key for it is not loaded, this first decrypts the ring that was stored
+    /// with the secret. Decrypting that ring may call the provider.
     fn open_export(
         &self,
         sealed: &Sealed,
@@ -60,7 +61,7 @@ impl RootKey {
         file.plain_key().cloned().ok_or_else(|| Error::NoKey(path.to_owned()))
     }
 
-    /// Takes the key of a key file.
+    /// Creates a root key from the key in a key file.
     pub fn new(key: &[u8; 32]) -> RootKey {
         RootKey::with_id(format!("file/{}", fingerprint(key)), key)
     }

@@ -1,11 +1,12 @@
-//! The content of `tenants/TENANT/key` in a backup store.
+//! Encodes and decodes a tenant's key object, which is `tenants/TENANT/key` in a backup store.
 //!
 //! ```text
 //! before the first change of keys:  nonce, ciphertext and tag, under the first root key
 //! afterwards:                       "ring DIGEST\n", then JSON with the ring, a key id and the envelope
 //! ```
-//! The envelope holds the tenant's keys, oldest first. Each object includes its ring. So the store plus the provider or
-//! the recovery key is enough to read it, at any step of a rotation.
+//! The envelope holds the tenant's keys, oldest first. Each object includes the key ring that it was encrypted with. A
+//! reader therefore needs only the object and either the provider or the recovery key, even in the middle of a
+//! rotation.
 
 use reeve_domain::backup::key_aad;
 use reeve_domain::cluster::keys::{Kind, Ring};
@@ -33,7 +34,7 @@ struct Object {
 pub struct TenantKeys {
     /// Encrypts new backups.
     pub current: Secret,
-    /// Backups may be encrypted with these too.
+    /// The tenant's other keys. Existing backups may be encrypted with any of them.
     pub others: Vec<Secret>,
 }
 
@@ -42,28 +43,30 @@ pub fn prefix(ring: &Ring) -> Vec<u8> {
     format!("ring {}\n", hex::encode(&digest::of(ring)[..8])).into_bytes()
 }
 
-/// The ring in an object.
+/// Returns the ring that is stored in a key object.
 pub fn ring_of(object: &[u8]) -> Option<Ring> {
     parse(object).map(|object| object.ring)
 }
 
-/// An object with a new key.
+/// Creates a key object that holds a new random key for the tenant.
 pub fn create(keys: &KeyRing, tenant: &TenantId) -> Result<Vec<u8>, Error> {
     seal(keys, tenant, with_derived(keys, vec![random()?])?)
 }
 
-/// Decrypts an object. If its key is not loaded, this may call the provider.
+/// Decrypts a key object. This may call the provider, if the root key that encrypted the object is not loaded.
 pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKeys, Error> {
     let stored = stored_keys(keys, tenant, object)?;
     let current = stored.last().cloned().ok_or_else(|| damaged(tenant))?;
-    // Add the derived keys too. A delayed write may have replaced the object with an older one that lacks them.
+    // Add the derived keys too, because the object may lack them: a delayed write may have replaced it with an older
+    // version.
     let mut others = with_derived(keys, stored)?;
     others.retain(|key| *key != current);
     others.reverse();
     Ok(TenantKeys { current, others })
 }
 
-/// Encrypts an object again under the active ring, adding a tenant key for each new backup key. It drops no key.
+/// Re-encrypts a key object under the active ring. Keeps all of the tenant's keys, and adds a tenant key for each new
+/// backup key in the ring.
 pub fn rewrap(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<u8>, Error> {
     seal(keys, tenant, with_derived(keys, stored_keys(keys, tenant, object)?)?)
 }

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RootKey, secret};
 
-/// What the body of a ring holds: its keys in order, then the public half of the recovery key if there is one.
+/// The decrypted body of a ring: the ring's keys in order, then the public recovery key if one is set.
 #[derive(Clone)]
 pub(crate) struct Body {
     pub keys: Vec<RootKey>,

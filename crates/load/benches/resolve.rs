@@ -1,12 +1,13 @@
-//! Measures a cached resolve while the watch applies changes, compared with a moka cache and a map behind a lock.
+//! Measures how long the client takes to resolve a cached tenant while its watch stream applies changes.
+//! For comparison, it also measures a moka cache and a `HashMap` in an `RwLock`.
 //!
 //! ```text
 //! cargo bench -p reeve-load --bench resolve                 # means by criterion, then percentiles of single calls
 //! cargo bench -p reeve-load --bench resolve -- percentiles  # only the percentiles
 //! ```
-//! Each selector is built just before its call and is not timed, because a service has just parsed it from a request.
-//! The row "clock overhead" shows the cost of the two clock reads around each call. It is not subtracted from other
-//! rows.
+//! Each selector is built just before its call, as in a service that has just parsed it from a request. The
+//! percentiles do not include the time to build it. The row "clock overhead" shows the cost of the two clock reads
+//! around each call. That cost is not subtracted from the other rows.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
@@ -68,7 +69,7 @@ impl Subject for Reeve {
     }
 }
 
-/// A moka cache of resolutions by claim, as a service might build without Reeve's client.
+/// A moka cache of resolutions, keyed by domain. A service that does not use Reeve's client might build such a cache.
 struct Moka(moka::sync::Cache<String, Arc<Resolution>>);
 
 impl Subject for Moka {
@@ -150,7 +151,7 @@ enum Distribution {
 
 const ALL: [(Distribution, &str); 2] = [(Distribution::Busiest, "zipf"), (Distribution::Anybody, "uniform")];
 
-/// Draws tenants, and builds a new selector each time, as a request does.
+/// Picks tenants at random. Builds a new selector for each pick, as a service does for each request.
 struct Requests {
     tenants: u64,
     whom: Distribution,
@@ -213,7 +214,7 @@ impl Changes {
     }
 }
 
-/// Times `calls` single calls in each of `threads`.
+/// Makes `calls` calls on each of `threads` threads, and times each call separately.
 fn times(
     subject: &Arc<dyn Subject>,
     tenants: u64,

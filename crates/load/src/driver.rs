@@ -1,4 +1,4 @@
-//! Runs calls for a set time, in a closed loop or at a fixed rate (open loop).
+//! Runs calls for a set time, either back to back (closed loop) or at a fixed rate (open loop).
 //!
 //! In an open loop, each call is timed from its scheduled start, even if it had to wait for a free worker. A slow
 //! response therefore also raises the latency of every call that it delayed.
@@ -25,7 +25,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 /// The size and duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// The number of concurrent calls; in an open loop, their maximum.
+    /// The number of concurrent calls. In an open loop, this is an upper limit.
     pub in_flight: usize,
     /// The unmeasured time at the start.
     pub warm_up: Duration,
@@ -73,7 +73,7 @@ where
     tally
 }
 
-/// What all workers share.
+/// The state that all workers share.
 struct Run {
     load: Load,
     begun: Instant,

@@ -1,4 +1,4 @@
-//! The load generator behind `reeve bench` and `make bench`.
+//! The load generator that `reeve bench` and `make bench` use.
 //!
 //! Each workload calls the registry as any client does: with a certificate, and subject to policy and rate limits.
 

@@ -21,7 +21,7 @@ pub enum Level {
     Bounded,
     /// Includes everything that was acknowledged before the call
     Linearizable,
-    /// Whatever the node has, however old
+    /// Read from the node's local state, however old it is
     Stale,
 }
 
@@ -45,7 +45,7 @@ impl Level {
     }
 }
 
-/// A domain of each tenant, or its slug if it has no domain.
+/// Returns one claim per tenant: one of the tenant's domains, or its slug if it has no domain.
 pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     let claim = |tenant: &v1::Tenant| {
         let mut claims = tenant.claims.iter();
@@ -57,8 +57,8 @@ pub fn claims(tenants: &[v1::Tenant]) -> Arc<[v1::Claim]> {
     tenants.iter().map(claim).collect()
 }
 
-/// Runs the load with resolves. `claims` must not be empty. Like a real client, it sends the hash of the CA that it
-/// already has.
+/// Runs the load with `Resolve` calls. `claims` must not be empty.
+/// As with a real client, each request includes the hash of the cached server CA.
 pub async fn measure(channels: &[Channel], claims: Arc<[v1::Claim]>, level: Level, load: &Load) -> Tally {
     let server_ca = Arc::new(ServerCaCache::default());
     drive(load, |worker| {

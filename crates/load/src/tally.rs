@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Latencies have three significant digits. Those longer than an hour count as an hour.
+/// Latencies are recorded with three significant digits. A latency of more than an hour is recorded as one hour.
 const DIGITS: u8 = 3;
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 
@@ -31,7 +31,7 @@ impl Tally {
         }
     }
 
-    /// Counts some failures of one kind.
+    /// Adds `times` failures to the count for `reason`.
     pub fn failed(&mut self, reason: &str, times: u64) {
         *self.errors.entry(reason.to_owned()).or_insert(0) += times;
     }
@@ -56,7 +56,7 @@ impl Tally {
         self.latencies.as_ref().map_or(0, Histogram::len)
     }
 
-    /// Successful calls per second, up to the end of the last call, whether it succeeded or failed.
+    /// Successful calls per second. The measured period ends with the last call, even if that call failed.
     pub fn per_second(&self) -> f64 {
         let span = self.until.saturating_sub(self.from).as_secs_f64();
         if span > 0.0 { self.count() as f64 / span } else { 0.0 }

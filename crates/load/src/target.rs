@@ -40,7 +40,8 @@ impl Target {
         &self.api
     }
 
-    /// Creates `count` channels, assigned to the nodes in round-robin order. They deliberately do not fail over.
+    /// Creates `count` gRPC channels, assigned to the nodes in round-robin order. A channel deliberately does not fail
+    /// over to another node.
     pub fn channels(&self, count: usize) -> Result<Vec<Channel>, Error> {
         let nodes = self.nodes.iter().cycle().take(count);
         let dial = |node: &String| {

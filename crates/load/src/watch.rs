@@ -27,7 +27,8 @@ use crate::write;
 
 /// The number of streams that are opened concurrently.
 const OPENING: usize = 64;
-/// The error reason for a change that a watcher still lacks `HEAR_TIMEOUT` after the run's last change was made.
+/// The error reason for a change that did not reach a watcher. After its last change, the run waits up to
+/// `HEAR_TIMEOUT` for outstanding deliveries.
 const NOT_RECEIVED: &str = "NOT_HEARD";
 const HEAR_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -35,7 +36,7 @@ const HEAR_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub watchers: usize,
-    /// Changes a second.
+    /// The number of changes per second.
     pub rate: NonZeroU32,
     pub warm_up: Duration,
     pub measured: Duration,
@@ -62,13 +63,14 @@ struct ChangeTimes {
 /// The delays until watchers received the changes.
 #[derive(Debug, Default)]
 pub struct WatchLatencies {
-    /// Measured from the acknowledgement. A change that arrived earlier counts as zero.
+    /// Measured from the acknowledgement. If a change reaches a watcher before the acknowledgement, the delay is zero.
     pub from_ack: Tally,
     /// Measured from the start of the call, so that a late acknowledgement cannot hide a delay.
     pub from_call: Tally,
 }
 
-/// Opens the streams, makes changes, and waits until all were received. `tenants` must not be empty.
+/// Opens the watch streams, makes changes, and waits until every watcher has received every change. `tenants` must not
+/// be empty.
 pub async fn measure(
     channels: &[Channel],
     tenants: Vec<v1::Tenant>,
@@ -91,7 +93,8 @@ pub async fn measure(
     Ok(follow(plan, hear, change).await)
 }
 
-/// Makes changes at a fixed rate, and expects every watcher to receive each. `change` returns its revision.
+/// Makes changes at a fixed rate, and expects every watcher to receive every change.
+/// The `change` callback makes one change and returns the revision of that change.
 pub async fn follow(
     plan: &Plan,
     mut hear: mpsc::UnboundedReceiver<WatcherEvent>,
@@ -120,7 +123,7 @@ pub async fn follow(
     watched
 }
 
-/// The current revision. Watchers start after it, which skips the initial listing.
+/// Returns the registry's current revision. Watchers start after this revision, so they skip the initial listing.
 async fn revision(channel: &Channel, tenant: &v1::Tenant) -> Result<u64, Error> {
     let request = v1::GetTenantRequest { tenant: tenant.id.clone(), ..Default::default() };
     let answer = TenantServiceClient::new(channel.clone()).get_tenant(request).await?;
@@ -166,7 +169,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
     let _ = tell.send(WatcherEvent::Ended(over));
 }
 
-/// Makes changes one at a time. Returns the times of those after the warm-up, by revision.
+/// Makes changes one at a time. Returns the times of each change made after the warm-up, keyed by revision.
 async fn make(
     mut change: impl AsyncFnMut(u64) -> Result<u64, String>,
     plan: &Plan,

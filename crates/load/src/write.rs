@@ -10,7 +10,7 @@ use crate::driver::{Load, drive};
 use crate::tally::Tally;
 use crate::target::reason_of;
 
-/// An update for each tenant, still without a request id.
+/// Builds an update request for each tenant. The request ids are left empty for [`nth`] to fill in.
 pub fn changes(tenants: Vec<v1::Tenant>) -> Arc<[v1::UpdateTenantRequest]> {
     tenants.into_iter().map(change).collect()
 }

@@ -71,12 +71,12 @@ impl Agent {
         &self.region
     }
 
-    /// Its group, which is named after its first member.
+    /// The name of the agent's group. A group is named after its first member.
     pub fn group(&self) -> &str {
         &self.group
     }
 
-    /// Whether its group is external. It then has no PostgreSQL of its own.
+    /// Whether the agent's group is external. The agent of an external group runs no PostgreSQL of its own.
     pub fn is_external(&self) -> bool {
         self.is_external
     }
@@ -95,14 +95,14 @@ impl Agent {
         &self.config
     }
 
-    /// The address of its probes and metrics.
+    /// The address at which the agent serves its health probes and metrics.
     pub fn http(&self) -> Result<String> {
         let config: toml::Table = std::fs::read_to_string(self.config())?.parse()?;
         let listen = config.get("http").and_then(|http| http.get("listen")?.as_str());
         Ok(anyhow::Context::context(listen, "no http.listen")?.to_owned())
     }
 
-    /// Obtains its certificates with a join token, as on a real machine.
+    /// Runs `reeve-agent join` to obtain the agent's certificates, as an operator would on a real machine.
     pub(crate) async fn join(&self, token: &JoinToken) -> Result<()> {
         os::write_secret(&self.token_file, &token.to_string())?;
         let args: [OsString; 5] = [
@@ -115,7 +115,7 @@ impl Agent {
         self.process.run_once(args.into()).await
     }
 
-    /// The identity with which it calls the registry.
+    /// The credentials that the agent uses to call the registry.
     pub fn credentials(&self) -> Result<Credentials> {
         self.identity.load()
     }
@@ -138,8 +138,8 @@ impl Agent {
         self.process.kill9()
     }
 
-    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. PostgreSQL keeps running, and
-    /// so does the guard process that stops a primary whose lease has expired.
+    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. PostgreSQL and the guard
+    /// process keep running. The guard stops a primary whose lease has expired.
     pub fn kill9_and_keep_down(&self) -> Result<()> {
         self.process.retire();
         self.process.kill9()

@@ -49,13 +49,13 @@ impl Clinic {
         Ok(clinic)
     }
 
-    /// Where it listens.
+    /// The address on which the clinic listens.
     pub fn address(&self) -> &str {
         &self.addr
     }
 
-    /// Sends one request to this host, optionally with a bearer token. Returns the status and the JSON body; a body
-    /// that is not JSON is returned as a string.
+    /// Sends one request with `host` as its `Host` header, optionally with a bearer token. Returns the status and the
+    /// JSON body. A body that is not JSON is returned as a string.
     pub async fn ask(
         &self,
         request: &str,
@@ -74,7 +74,7 @@ impl Clinic {
         Ok((status.as_u16(), answer))
     }
 
-    /// Adds a visit by the patient with this medical record number, at this host's hospital.
+    /// Adds a visit at the hospital whose domain is `host`. `mrn` is the patient's medical record number.
     pub async fn add_visit(&self, host: &str, mrn: &str) -> Result<()> {
         let visit = json!({ "mrn": mrn, "family_name": "Lê", "given_name": "Lan", "reason": "fever" });
         let (status, answer) = self.ask("POST /visits", host, None, &visit.to_string()).await?;
@@ -82,7 +82,8 @@ impl Clinic {
         Ok(())
     }
 
-    /// Returns the hospital that serves this host, and the record numbers of its latest visits, newest first.
+    /// Returns the hospital whose domain is `host`, and the medical record numbers of the latest visits there, newest
+    /// first.
     pub async fn visits(&self, host: &str) -> Result<(String, Vec<String>)> {
         let (status, answer) = self.ask("GET /visits", host, None, "").await?;
         ensure!(status == 200, "{host}: {status} {answer}");

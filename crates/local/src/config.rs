@@ -73,7 +73,7 @@ impl AgentConfig {
             ("listen", "127.0.0.1".into()),
             ("port", Value::from(i64::from(self.port))),
             ("socket_dir", text(&self.socket_dir())),
-            // Keep it small, because many instances share this machine.
+            // Use little memory, because many PostgreSQL instances share this machine.
             ("memory_mb", 256.into()),
             ("network", "default".into()),
             ("advertise_host", "127.0.0.1".into()),
@@ -107,7 +107,8 @@ fn section(keys: Vec<(&'static str, Value)>) -> Value {
     table(keys.into_iter().map(|(key, value)| (key.to_owned(), value)))
 }
 
-/// Adds defaults for a disk that is shared with other programs: only a full disk counts as low on space.
+/// Adds agent defaults for a disk that is shared with other programs. With these defaults, the agent reports low disk
+/// space only when the disk is full.
 pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     let health = table([("min_free_disk_mb".to_owned(), Value::from(1))]);
     let mut merged = Table::from_iter([("health".to_owned(), health)]);

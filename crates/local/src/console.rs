@@ -16,7 +16,7 @@ pub struct Console {
     cookie: String,
 }
 
-/// The path of a new sign-in link for this person.
+/// Creates a sign-in link for this person, and returns the link's path.
 pub async fn sign_in_path(node: &Node, person: &Credentials) -> Result<String> {
     let api = Api::connect(&[node.address().to_owned()], person)?;
     let request = v1::CreateSignInLinkRequest::default();
@@ -39,18 +39,18 @@ impl Console {
         Ok(console)
     }
 
-    /// Redirects are not followed.
+    /// Requests a page, without following redirects.
     pub async fn get(&self, path: &str) -> Result<Response<String>> {
         let request = Request::get(path).header(HOST, &self.address).header(COOKIE, &self.cookie);
         exchange(&self.address, request.body(String::new())?).await
     }
 
-    /// Sends a form as a page of the console does.
+    /// Submits a form with the console's own address in the `Origin` header.
     pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> Result<Response<String>> {
         self.post_from(&format!("http://{}", self.address), path, fields).await
     }
 
-    /// Sends a form as a page at `origin` would.
+    /// Submits a form with `origin` in the `Origin` header.
     pub async fn post_from(
         &self,
         origin: &str,
@@ -69,7 +69,7 @@ impl Console {
     }
 }
 
-/// Where a response redirects to; empty if it does not.
+/// The target of a redirect, or an empty string if the response is not a redirect.
 pub fn location(response: &Response<String>) -> &str {
     let location = response.headers().get(LOCATION);
     location.and_then(|value| value.to_str().ok()).unwrap_or_default()

@@ -33,21 +33,22 @@ pub enum Behaviour {
 #[derive(Default)]
 pub struct Received {
     pub behaviour: Behaviour,
-    /// By tenant ID. A tenant may have only one stream to this consumer.
+    /// Each tenant's replica, keyed by tenant ID. A tenant must not have more than one stream to this consumer.
     pub replicas: BTreeMap<String, Replica>,
-    /// The headers, by their names in lower case, and the body.
+    /// The headers and the body of the last request. Header names are in lower case.
     pub last_request: (BTreeMap<String, String>, Vec<u8>),
 }
 
 /// One tenant's rows, as its stream describes them.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    /// By `schema.table`, and then by key. Rows without a key share the key `null`.
+    /// The rows, indexed by `schema.table` and then by row key. Rows that have no key are all stored under `null`.
     tables: BTreeMap<String, BTreeMap<String, Vec<Value>>>,
-    /// Whether it has a complete snapshot, with no gap after it.
+    /// Whether the replica has received a complete snapshot, and no `gap` event since then.
     pub is_complete: bool,
-    /// The tables whose snapshot is being sent again. The table snapshot events only update this set. They never change
-    /// the rows, because a consumer written for release 0.2 does not know those events.
+    /// The tables whose snapshot is being sent again. The events `table_snapshot_begin` and `table_snapshot_end`
+    /// update only this set, never the rows. A consumer written for release 0.2 does not know these events, so the
+    /// rows must come out right without them.
     pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,
@@ -205,7 +206,7 @@ impl Replica {
         let op = text(&event["op"]);
         ensure!(
             self.is_complete == (op != "r") || self.outdated.contains(&name(&event["source"])),
-            "a snapshot row came after the snapshot's end, or a change came before it"
+            "a snapshot row came after the snapshot's end, or a change came before the snapshot's end"
         );
         let table = self.tables.get_mut(&name(&event["source"]));
         let table = table.context("the event's table was not announced")?;

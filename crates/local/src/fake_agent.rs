@@ -1,4 +1,4 @@
-//! A fake agent without PostgreSQL that reports every step as done, so that tenants become resolvable.
+//! A fake agent that runs no PostgreSQL. It reports every step as done, so that tenants become resolvable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const DIAL_AGAIN: Duration = Duration::from_millis(200);
 /// The reported PostgreSQL port. Nothing listens there, and nothing connects to it.
 const PORT: u32 = 5432;
 
-/// The maximum number of fake agents, which is one page of the group listing.
+/// The maximum number of fake agents. Each has its own group, and all groups must fit on one page of `ListGroups`.
 const HANDS_MAX: u32 = 1_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -66,7 +66,7 @@ pub async fn region(fleet: &Fleet, region: &str, count: usize) -> Result<JoinSet
     Ok(hands)
 }
 
-/// Joins as a real agent does.
+/// Joins the cluster with a join token, as a real agent does.
 async fn enlist(fleet: &Fleet, name: &str, region: &str) -> Result<Api> {
     let token = fleet.token(Role::Agent, name, region, &[]).await?;
     let (own, postgres) = (KeyRequest::generate()?, KeyRequest::generate()?);

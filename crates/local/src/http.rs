@@ -27,7 +27,8 @@ pub(crate) async fn send(address: &str, request: Request<String>) -> Result<(Sta
 pub(crate) async fn exchange(address: &str, request: Request<String>) -> Result<Response<String>> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when `sender` is dropped; its errors reach the response.
+    // The task ends when `sender` is dropped. A connection error also fails the request, so the task's result can be
+    // ignored.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = body.collect().await?.to_bytes();

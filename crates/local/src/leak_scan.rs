@@ -1,9 +1,10 @@
-//! Searches the files that a fleet wrote for passwords, tokens and private keys.
+//! Searches a fleet's files for leaked passwords, tokens and private keys.
 //!
-//! Secrets are recognised by their format, so their values need not be known: passwords and token secrets are 256 bits
-//! in base64url, and all private keys share a prefix.
+//! The scan recognises secrets by their format, so it does not need to know their values. Passwords and token secrets
+//! are 256 bits in base64url, and all private keys start with the same prefix.
 //!
-//! If `REEVE_LEAK_REPORT` names a file, each fleet appends its scan to that report when it ends, even after a failure.
+//! If `REEVE_LEAK_REPORT` names a file, each fleet is scanned when it is dropped, even if its test failed. The result
+//! is appended to that file.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -11,14 +12,14 @@ use std::path::{Path, PathBuf};
 
 use reeve_client::JoinToken;
 
-/// 256 bits in base64url.
+/// The length of a 256-bit secret in base64url.
 const SECRET_CHARS: usize = 43;
 /// A secret is expected to have at least this many upper-case letters, and as many lower-case ones. Only one secret in
 /// 50,000 has fewer.
 const CASE_MIN: usize = 5;
-/// How a P-256 key begins, as PKCS #8 in base64.
+/// The prefix of every P-256 private key in base64-encoded PKCS #8.
 const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
-/// MessagePack's `str 8`.
+/// MessagePack's `str 8` marker, which precedes a string that has a one-byte length.
 const SHORT_TEXT: u8 = 0xd9;
 /// Files whose names contain one of these are skipped. Such files are meant to hold secrets, or are disk images that
 /// contain such files.
@@ -94,8 +95,9 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // Padded base64 is not a secret: it belongs to a certificate or a SCRAM verifier. A verifier that is cut off at
-        // the end of a page has lost its padding, so it is recognised by the `=$` or `=:` before its last part.
+        // Secrets have no padding, so padded base64 is part of a certificate or a SCRAM verifier. A verifier loses
+        // its final padding if it is cut off at the end of a page. To recognise that case, also look for the `=$` or
+        // `=:` that precedes each key in a verifier.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
         let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
@@ -107,14 +109,17 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
     None
 }
 
-/// Accepts both base64 alphabets, so that a fragment of a certificate's line is not taken for a secret.
+/// Whether the byte is in the standard or the URL-safe base64 alphabet. If `+` and `/` were excluded, they would split
+/// a certificate's line into fragments, and a fragment could be mistaken for a secret.
 fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_+/".contains(&byte)
 }
 
-/// Detects a secret in MessagePack or protobuf, where it is not a word on its own. Both formats put a length byte
-/// before a string, and the length 43 is the base64 character `+`. So the word starts with `+`, and the byte before it
-/// is the `str 8` marker or a field tag. The word may be longer than the secret, if the next bytes look like base64.
+/// Detects a secret inside MessagePack or protobuf data. `word` is a run of base64 characters.
+///
+/// Both formats put a length byte before a string. A secret's length is 43, which is also the ASCII code of the base64
+/// character `+`. So `word` starts with `+`, and the byte before `word` is the `str 8` marker or a protobuf field tag.
+/// `word` may continue after the secret, if the next bytes happen to be base64 characters.
 fn is_packed(word: &[u8], before: Option<&u8>) -> bool {
     let is_tag = |byte: &u8| byte & 7 == 2 && *byte > b'\n' && !byte.is_ascii_graphic();
     let text = word.strip_prefix(b"+").and_then(|text| text.get(..SECRET_CHARS));
@@ -126,7 +131,7 @@ fn is_secret(word: &[u8]) -> bool {
         return std::str::from_utf8(word).is_ok_and(|word| JoinToken::parse(word).is_ok());
     }
     let count = |kind: fn(&u8) -> bool| word.iter().filter(|byte| kind(byte)).count();
-    // A name or a part of a checksum may have the same length, but does not mix cases like a secret.
+    // A name or part of a checksum may be as long as a secret, but it does not mix upper and lower case as much.
     let is_mixed = count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) >= CASE_MIN;
     // Exclude capitalized words joined by underscores, such as PostGIS's datum names. Fewer than one secret in 5,000
     // looks like that.
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_files_are_skipped_and_the_report_omits_the_secret() {
+    fn files_meant_for_secrets_are_skipped_and_a_found_secret_is_not_printed() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("wal")).unwrap();
         for (name, text) in [("n1.log", "it starts"), ("token", SECRET), ("wal/000.wal", SECRET)] {

@@ -6,7 +6,8 @@
 //!        │            └► PostgreSQL ◄┘
 //!        └─► PidFile  lets the next fleet stop the processes that a killed owner left running
 //! ```
-//! It uses the same `cluster init`, join and configuration as a real cluster; no feature exists only here.
+//! The fleet is set up like a real cluster, with `cluster init`, join tokens and configuration files. The programs
+//! have no special features for a local fleet.
 
 mod agent;
 mod clinic;

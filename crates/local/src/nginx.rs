@@ -1,4 +1,4 @@
-//! Runs nginx as a reverse proxy, with its defaults and gzip.
+//! Runs nginx as a reverse proxy, with gzip enabled and otherwise default settings.
 
 use std::path::Path;
 use std::process::{Child, Command};
@@ -8,14 +8,14 @@ use anyhow::{Context, Result};
 
 use crate::{free_ports, until};
 
-/// Stops when it is dropped.
+/// A running nginx. Dropping it stops the process.
 pub struct Nginx {
     pub url: String,
     process: Child,
 }
 
 impl Nginx {
-    /// `upstream` is a URL without a path. The proxy's files go into `dir`.
+    /// Starts nginx in front of `upstream`, which is a URL without a path. nginx keeps its files in `dir`.
     pub async fn start(upstream: &str, dir: &Path) -> Result<Nginx> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
         let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]

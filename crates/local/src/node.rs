@@ -31,7 +31,7 @@ pub(crate) struct NodeSpec<'a> {
     pub(crate) program: &'a Path,
     pub(crate) config: PathBuf,
     pub(crate) dir: &'a Path,
-    /// The address of the proxy in front of its API.
+    /// The address of the proxy in front of the node's API.
     pub(crate) address: String,
     pub(crate) http: String,
     pub(crate) web: String,
@@ -62,12 +62,12 @@ impl Node {
         self.id
     }
 
-    /// Its API address, through its proxy.
+    /// The address of the proxy in front of the node's API.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Where `/livez`, `/readyz` and `/metrics` are.
+    /// The address at which the node serves `/livez`, `/readyz` and `/metrics`.
     pub fn http(&self) -> &str {
         &self.http
     }
@@ -87,7 +87,7 @@ impl Node {
         self.api.clone()
     }
 
-    /// Obtains its certificate with a join token, as on a real machine.
+    /// Runs `reeve-registry join` to obtain the node's certificate, as an operator would on a real machine.
     pub(crate) async fn join(&self, token: &JoinToken) -> Result<()> {
         os::write_secret(&self.token_file, &token.to_string())?;
         let args: [OsString; 5] = [
@@ -128,7 +128,7 @@ impl Node {
         self.process.kill9()
     }
 
-    /// Stops it with SIGTERM, and with SIGKILL after a timeout.
+    /// Stops the node with SIGTERM. Sends SIGKILL if the node does not exit in time.
     pub async fn stop(&self) -> Result<()> {
         self.process.stop().await
     }
@@ -142,7 +142,7 @@ impl Node {
         self.process.resume();
     }
 
-    /// Sends SIGHUP, which makes it renew its certificate now.
+    /// Sends SIGHUP, which makes the node renew its certificate now.
     pub fn renew_certificate(&self) {
         self.process.hang_up();
     }
@@ -152,7 +152,7 @@ impl Node {
         &self.config
     }
 
-    /// Its certificate chain, as a file.
+    /// The path of the node's certificate chain.
     pub fn certificate(&self) -> PathBuf {
         self.config.with_file_name("node.crt")
     }
@@ -171,7 +171,7 @@ impl Node {
         self.process.exit_code()
     }
 
-    /// Where it keeps its log, snapshots and archive.
+    /// The folder with the node's Raft log, snapshots and archive.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }

@@ -1,4 +1,4 @@
-//! Polls a condition until it holds, and reports what was missing on timeout.
+//! Polls a condition until it is true. On timeout, the error names the condition.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow};
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Repeats a check until it returns a value. An error counts as "not yet", and the last one is reported on timeout.
+/// Repeats a check until it returns a value. An error counts as "not yet". On timeout, the last error is returned.
 ///
 /// A slow check, such as one that starts a program, is repeated less often as the wait gets longer.
 pub async fn until<T>(
@@ -18,7 +18,7 @@ pub async fn until<T>(
     poll(what, timeout, PAUSE_MAX, check).await
 }
 
-/// Like [`until`], but always with the shortest pause. For waits whose duration is measured.
+/// Like [`until`], but always uses the shortest pause between checks. Use it when you measure how long the wait takes.
 pub async fn until_precisely<T>(
     what: &str,
     timeout: Duration,
@@ -52,7 +52,8 @@ async fn poll<T>(
     }
 }
 
-/// The pause between checks. It aims to spend a tenth of the time on checks, but is at most a fifth of the wait so far.
+/// The pause before the next check. It is nine times as long as the last check, so that checks take a tenth of the
+/// total time. It is capped at a fifth of the time waited so far, but is never below `PAUSE_MIN`.
 fn pause(check_took: Duration, waited: Duration) -> Duration {
     (check_took * 9).min(waited / 5).max(PAUSE_MIN)
 }
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_slow_check_in_a_long_wait_is_repeated_less_often() {
+    fn pause_grows_only_if_the_check_is_slow_and_the_wait_is_long() {
         let ms = Duration::from_millis;
         for (check_took, waited, expected) in
             [(1, 60_000, 20), (100, 100, 20), (100, 1_000, 200), (100, 60_000, 900)]

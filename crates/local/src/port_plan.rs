@@ -33,10 +33,10 @@ pub(crate) struct NodePorts {
     pub(crate) api: u16,
     pub(crate) peer: u16,
     pub(crate) http: u16,
-    /// The port of the REST API and the console. It is 0 in a file from a release that had neither.
+    /// The port of the REST API and the console. It is 0 if the plan was saved by a release without those features.
     #[serde(default)]
     pub(crate) web: u16,
-    /// The port of the proxy from clients to its API.
+    /// The port of the proxy through which clients reach this node's API.
     pub(crate) client_hop: u16,
     /// The ports of the proxies from this node to the others.
     pub(crate) peer_hops: BTreeMap<u64, u16>,
@@ -51,9 +51,10 @@ pub(crate) struct AgentPorts {
     group: Option<String>,
     pub(crate) http: u16,
     pub(crate) postgres: u16,
-    /// The port of the proxy from clients to its PostgreSQL.
+    /// The port of the proxy through which clients reach this agent's PostgreSQL.
     pub(crate) client_hop: u16,
-    /// The port of the proxy from the other members to its PostgreSQL. Without one, they use the clients' proxy.
+    /// The port of the proxy through which the other members reach this agent's PostgreSQL. If `None`, they use the
+    /// clients' proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication_hop: Option<u16>,
     /// The ports of the proxies from this agent to the nodes.
@@ -141,7 +142,8 @@ impl PortPlan {
         Ok(member)
     }
 
-    /// Allocates free ports for an agent of an external group. They are not saved, because no client uses them.
+    /// Allocates free ports for an agent of an external group. No client uses these ports, so they may change on a
+    /// restart and are not saved.
     pub(crate) fn draw_external(&self, name: &str, region: &str, group: &str) -> Result<AgentPorts> {
         let mut free = ports::free(1 + self.nodes.len())?.into_iter();
         let mut next = || free.next().context("ports ran out");
@@ -165,7 +167,7 @@ impl PortPlan {
         open(hops, self.links_of_agent(agent)).await
     }
 
-    /// Adds a member from `draw_member`, and opens its proxies.
+    /// Adds a member that `draw_member` returned, and opens its proxies.
     pub(crate) async fn add_member(
         &mut self,
         member: AgentPorts,
@@ -225,8 +227,8 @@ impl PortPlan {
         Ok(Some(plan))
     }
 
-    /// Allocates the missing web ports. The plan's other ports look free, because the fleet has not started yet, so
-    /// they are excluded explicitly.
+    /// Allocates the missing web ports. The fleet has not started yet, so the ports that are already in the plan look
+    /// free and must be excluded explicitly.
     fn draw_web_ports(&mut self) -> Result<()> {
         let planned = self.ports();
         let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;
@@ -355,7 +357,7 @@ impl NodePorts {
     }
 }
 
-/// An address on the loopback.
+/// The loopback address with this port.
 pub(crate) fn local(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }

@@ -83,10 +83,11 @@ impl Postgres {
         Ok(())
     }
 
-    /// Stops all of its processes with SIGSTOP. Its agent and guard keep running.
+    /// Pauses all of the instance's processes with SIGSTOP. The agent and its guard process keep running.
     pub fn freeze(&self) {
-        // Stop the postmaster first, so that it forks no more children. Select the children by their working directory:
-        // `host::processes` also returns the guard, which has the data folder in its arguments.
+        // Pause the postmaster first, so that it forks no more children. `host::processes` returns the guard too,
+        // because the data folder is among the guard's arguments. To leave the guard out, pause only the processes
+        // whose working directory is the data folder.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
         for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {
@@ -147,7 +148,8 @@ pub(crate) fn owner_command(program: impl AsRef<OsStr>) -> Command {
 pub(crate) fn postmaster(data_dir: &Path) -> Option<ProcessIdentity> {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid: i32 = text.lines().next()?.trim().parse().ok()?;
-    // The file outlives a killed postmaster, and its process id may have been reused.
+    // The file remains after a postmaster is killed, and another process may have reused the pid. So also check that
+    // the process runs in the data folder.
     ProcessIdentity::of(pid).filter(|_| works_in(pid, data_dir))
 }
 

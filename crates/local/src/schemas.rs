@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::system::os;
 
-/// The channels of the example schemas, each in a folder of that name.
+/// The channels of the example schemas. Each channel's folder is named after the channel.
 pub const EXAMPLE_CHANNELS: [&str; 2] = ["ehr", "ehr-broken"];
 
 macro_rules! embed {
@@ -35,7 +35,7 @@ const EXAMPLE_FILES: &[(&str, &str)] = embed![
     "ehr/versions.toml",
 ];
 
-/// Writes the built-in examples into a fleet's folder, replacing those of an earlier start. Returns each channel's
+/// Writes the built-in examples into a fleet's folder, replacing any that were written before. Returns each channel's
 /// name and folder.
 pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     let dir = fleet_dir.join("builtin-schemas");
@@ -48,7 +48,8 @@ pub(crate) fn write_examples(fleet_dir: &Path) -> Result<Vec<(String, PathBuf)>>
     Ok(EXAMPLE_CHANNELS.map(|channel| (channel.to_owned(), dir.join(channel))).into())
 }
 
-/// Finds `deploy/examples` above the executable, above the working folder, or in the source tree of this build.
+/// Finds `deploy/examples`. Searches upwards from the executable, then from the working folder, and then from this
+/// crate's source folder.
 pub fn examples_dir() -> Result<PathBuf> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).to_owned();
     let starts = [std::env::current_exe().ok(), std::env::current_dir().ok(), Some(sources)];
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn every_example_file_is_built_in_and_replaces_those_of_an_earlier_start() {
+    fn writing_the_examples_replaces_old_files_with_the_complete_set() {
         let fleet = tempfile::tempdir().unwrap();
         os::write(&fleet.path().join("builtin-schemas/ehr/old.sql"), "").unwrap();
         for (channel, dir) in write_examples(fleet.path()).unwrap() {

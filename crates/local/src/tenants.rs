@@ -1,4 +1,4 @@
-//! Helpers for tests and demos that create tenants and wait for their operations.
+//! Creates tenants and waits for their operations. Tests and demos use these helpers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub fn has_ended(operation: &Operation) -> bool {
     matches!(operation.state(), State::Done | State::Undone | State::Stuck)
 }
 
-/// Follows an operation to its end, also across leader changes, and reports each change.
+/// Watches an operation until it ends, even if the leader changes. Calls `on_change` with each update of the operation.
 pub async fn follow(
     api: &Api,
     id: &str,
@@ -70,7 +70,8 @@ pub async fn follow(
     ended.with_context(|| format!("operation {id} did not finish in {} s ({last})", timeout.as_secs()))
 }
 
-/// Follows one stream of changes. Returns `None` if it broke or went silent before the operation ended.
+/// Reads one stream of the operation's updates. Returns `None` if the stream closed or went silent before the
+/// operation ended.
 async fn watch(
     api: &Api,
     id: &str,
@@ -90,7 +91,8 @@ async fn watch(
     Ok(None)
 }
 
-/// Waits until a new tenant resolves. The node that answers may not have applied the tenant's creation yet.
+/// Waits until a new tenant resolves. The first attempts can fail, because the node that answers may not have applied
+/// the tenant's creation yet.
 pub async fn wait_resolved(service: &Fleet, domain: &str) -> Result<Arc<Resolution>> {
     let selector = Selector::domain(domain)?;
     until(&format!("{domain} to resolve"), RESOLVE_TIMEOUT, async || {

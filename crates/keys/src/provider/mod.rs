@@ -1,4 +1,5 @@
-//! Encrypts and decrypts a ring's key through a provider, and reads secrets from Vault.
+//! Uses a provider (a key file, Vault or AWS KMS) to encrypt and decrypt the key that protects a key ring.
+//! This module also reads secrets from Vault.
 
 mod kms;
 mod vault;
@@ -18,7 +19,8 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RootKey, Secret, secret};
 
-/// The timeout of each request. It is below the five seconds that a client waits for a change.
+/// The timeout of each request to a provider. It is shorter than the five seconds that a Reeve client waits for the
+/// response to a write.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const TEXT_BYTES_MAX: usize = 1 << 10;
@@ -85,7 +87,7 @@ pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
     Ok(())
 }
 
-/// Like [`validate`], for [`read_secret`]. Errors refer to `provider.key` as `path`.
+/// Like [`validate`], but checks the settings for [`read_secret`]. In errors, `provider.key` is called `path`.
 pub fn validate_secret(provider: &Provider, field: &str) -> Result<(), (&'static str, String)> {
     if !provider.ca_pem.is_empty() && provider.ca_file().is_none() {
         return Err(("ca_file", "must be an absolute path".to_owned()));
@@ -99,17 +101,17 @@ pub fn validate_secret(provider: &Provider, field: &str) -> Result<(), (&'static
     })
 }
 
-/// Reads one field of the secret at the path `provider.key`, from Vault's key-value engine of either version.
+/// Reads one field of a secret from Vault's key-value engine (version 1 or 2). `provider.key` is the secret's path.
 pub async fn read_secret(provider: &Provider, field: &str) -> Result<Zeroizing<String>, String> {
     vault::read_secret(provider, field).await
 }
 
-/// The ARN of the KMS key that a provider's id or alias stands for now.
+/// Resolves the KMS key id or alias in `provider.key` to the key's ARN.
 pub(crate) fn kms_arn(provider: &Provider) -> Result<String, Error> {
     block_on(provider, kms::arn(provider))
 }
 
-/// Encrypts a ring's key through a provider. `files` are the keys of the key files that are already loaded.
+/// Encrypts a ring's key through a provider. `files` holds the keys that were already loaded from key files.
 pub(crate) fn wrap_key(provider: &Provider, files: &[RootKey], key: &[u8; 32]) -> Result<String, Error> {
     let plain = Zeroizing::new(STANDARD.encode(key));
     match provider.kind {
@@ -133,7 +135,7 @@ pub(crate) fn unwrap_key(provider: &Provider, files: &[RootKey], wrapped: &str) 
     secret(&plain).ok_or_else(|| failed(provider, "it returned something other than a key".to_owned()))
 }
 
-/// The key in a file provider's own file.
+/// Reads the key from the `secret_file` of a file provider.
 pub(crate) fn read_file(provider: &Provider) -> Result<RootKey, Error> {
     RootKey::read(Path::new(&provider.secret_file)).map_err(|error| Error::Locked(error_chain(&error)))
 }
@@ -196,7 +198,8 @@ fn is_private(url: &Url) -> bool {
     url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host()))
 }
 
-/// The CAs to trust, as PEM. Files are read for each request, so that a renewed CA needs no change of the ring.
+/// The CAs to trust, as PEM. CA files are read again for each request, so that an operator can renew a CA without
+/// changing the ring.
 fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let read =
         |path: &str| std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
@@ -204,7 +207,8 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
     let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
     let pem = match more.and_then(|path| read(&path).ok()) {
-        // Ignore a CA file that cannot be read: it exists on the nodes, but not on an operator's machine.
+        // With `VAULT_CACERT` available, ignore a failure to read the provider's own CA file. That file exists on the
+        // nodes, but not on an operator's machine.
         Some(more) => format!("{}\n{more}", own.unwrap_or_default()),
         None => own?,
     };
@@ -222,7 +226,7 @@ fn client(provider: &Provider, url: &Url) -> Result<reqwest::Client, String> {
 
 struct Reply {
     status: u16,
-    /// Null unless it is JSON.
+    /// `Value::Null` if the response body is not JSON.
     body: Value,
     location: Option<Url>,
 }
@@ -236,7 +240,7 @@ async fn post(
     request(provider, url, headers, Some(body)).await
 }
 
-/// A POST if it has a body, and otherwise a GET.
+/// Sends a POST request if `body` is given, and a GET request otherwise.
 async fn request(
     provider: &Provider,
     url: Url,

@@ -1,6 +1,6 @@
-//! Vault's transit and key-value engines.
+//! A client for Vault's transit and key-value engines.
 //!
-//! Each call logs in and then revokes its token, since a kept token would have to be renewed.
+//! Each call logs in, and revokes its token when it is done. Keeping the token would mean having to renew it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,18 +15,20 @@ use zeroize::Zeroizing;
 
 use super::{Reply, field, is_private, one_line, request, url_of};
 
-/// The most requests for one call, including redirects and retries.
+/// The maximum number of HTTP requests for one call, including redirects and retries.
 const REQUESTS_MAX: usize = 4;
-/// The delay before a retry on a performance standby that has not replicated a new token yet.
+/// The delay before a retry after status 412. A Vault performance standby returns that status until it has replicated
+/// a new token.
 const CATCH_UP: Duration = Duration::from_millis(250);
 
-/// The AppRole logins that Vault refused, and why. They are not retried, because five failures lock the role for all
-/// nodes.
+/// The AppRole logins that Vault refused, each with its error. These logins are not retried, because after five
+/// failures Vault locks the role for all nodes.
 static REFUSED: Mutex<BTreeMap<Hash, String>> = Mutex::new(BTreeMap::new());
 
 struct Token {
     text: Zeroizing<String>,
-    /// Whether Reeve's own login created it. Otherwise it is the operator's token, and must not be revoked.
+    /// True if Reeve got this token by logging in. If false, the operator supplied the token, and Reeve must not
+    /// revoke it.
     is_from_login: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the key ring, with files, a real Vault, and moto.
+//! Tests the key ring against key files, a real Vault, and moto (a mock of AWS KMS).
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 #![allow(clippy::type_complexity, reason = "tables of cases")]
@@ -16,7 +16,7 @@ fn file(byte: u8) -> KeyFile {
     KeyFile::parse(&hex::encode([byte; 32])).unwrap()
 }
 
-/// The keys of a node or an offline command that was given only this file.
+/// Loads the keys from this file alone, as a node or an offline command would.
 fn given(file: KeyFile) -> KeyRing {
     KeyRing::load(file, None, None).unwrap()
 }

@@ -26,7 +26,8 @@ fn to(provider: &Provider) -> Edit {
     Edit { provider: Some(provider.clone()), ..add(&[Kind::Root]) }
 }
 
-/// Moves a ring to a provider. A node and an offline command must then open it with that provider alone.
+/// Switches the ring to `provider`. Then checks that a node and an offline command need only that provider to open the
+/// ring.
 fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     validate(provider).unwrap();
     let ring = Ring::clone(&change(keys, to(provider)));
@@ -39,12 +40,13 @@ fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     for file in [exported, by_hand] {
         assert_eq!(*given(file).open_export(&sealed, later.as_deref(), "backup").unwrap(), b"data");
     }
-    // A ring from a backup store is not trusted, so the provider that it names is never called.
+    // `learn` is for rings from a backup store, which are not trusted. It never calls the provider named in the ring.
     assert!(matches!(given(file(1)).learn(&ring), Err(Error::Locked(_))));
     ring
 }
 
-/// Checks that during an outage loaded keys still work, changes fail, and only the recovery key opens the ring.
+/// Checks the behaviour while the provider is down. Keys that are already loaded still work, changes to the ring fail,
+/// and only the recovery key opens the ring.
 fn check_outage(keys: &KeyRing, ring: &Ring, recovery: &str, expected: &str) {
     assert!(keys.open(&keys.seal("a", b"").unwrap(), "a").is_ok());
     assert!(error_of(keys.next(99, Stamp(1), add(&[Kind::Root]))).contains(expected));
@@ -54,7 +56,7 @@ fn check_outage(keys: &KeyRing, ring: &Ring, recovery: &str, expected: &str) {
 }
 
 #[test]
-fn vault_protects_the_ring_with_each_login() {
+fn vault_protects_the_ring_with_each_login_method() {
     let Some(server) = Vault::start().unwrap() else {
         return;
     };
@@ -164,7 +166,7 @@ fn kms_protects_the_ring() {
 }
 
 #[test]
-fn wrong_settings_are_refused_by_field() {
+fn validation_names_the_field_of_a_wrong_setting() {
     let cases: [(fn(&mut Provider), &str); 17] = [
         (|_| {}, ""),
         (|p| p.address = "http://vault.example".into(), "address"),

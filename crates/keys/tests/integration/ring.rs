@@ -110,7 +110,7 @@ fn a_node_starts_with_either_saved_ring_and_encrypts_only_with_the_active_one() 
 }
 
 #[test]
-fn a_changed_ring_does_not_open() {
+fn a_tampered_ring_does_not_open() {
     let keys = given(file(1));
     let recovery = KeyFile::parse(&set_recovery_key(&keys)).unwrap();
     let ring = change(&keys, add(&[Kind::Root]));
@@ -185,7 +185,7 @@ fn a_tenants_keys_are_kept_through_rotations_and_replaced_on_request() {
 }
 
 #[test]
-fn a_passphrase_changes_only_with_the_wal_key() {
+fn a_wal_passphrase_changes_only_when_the_wal_key_changes() {
     let keys = given(file(1));
     let passphrase =
         |keys: &KeyRing, number, ring: Option<&Ring>| keys.wal_passphrase(number, "vn-1.7.0", ring);

@@ -18,7 +18,7 @@ type Structs = HashMap<String, Vec<Field>>;
 /// Compares the table under `heading` in the configuration reference with the program's `Config`.
 ///
 /// `defaults` is the serialized default `Config`. `sources` are the folders below `crates/` that define the
-/// configuration structs. If two folders define a struct of the same name, the first is used.
+/// configuration structs. If two folders define a struct of the same name, the first folder wins.
 pub fn check_config_keys(heading: &str, defaults: &Value, sources: &[&str]) -> Result<()> {
     let mut structs = Structs::new();
     for folder in sources {
@@ -56,7 +56,8 @@ fn rows(
             result.push(format!("| `{key}` | table | | {doc} |"));
             result.extend(rows(structs, entry, &format!("{key}.NAME."), "", &Value::Null)?);
         } else if default.is_object() && map_of.is_none() {
-            // The docs of a struct that several keys share are generic, so prefix them with the key's own doc.
+            // If several keys share one struct type, the docs of the struct's fields are generic. In that case, put
+            // the parent key's doc in front of each field's doc.
             let is_shared = fields.iter().filter(|field| field.rust_type == *rust_type).count() > 1;
             let parent_doc = if is_shared { format!("{doc} ") } else { String::new() };
             result.extend(rows(structs, rust_type, &format!("{key}."), &parent_doc, default)?);
@@ -89,7 +90,8 @@ fn type_name(name: &str, rust_type: &str, default: &Value) -> Result<&'static st
     })
 }
 
-/// The default as a file would have it, with a larger unit if one fits. Empty if the key is unset.
+/// Formats a default as it is written in a configuration file. Also shows the value in a larger unit, such as minutes,
+/// if the value is a whole number of that unit. Returns an empty string if the key is unset by default.
 fn default_text(kind: &str, default: &Value) -> String {
     let text = default.to_string();
     if matches!(text.as_str(), "null" | "\"\"" | "[]" | "{}") {
@@ -108,7 +110,7 @@ fn default_text(kind: &str, default: &Value) -> String {
     }
 }
 
-/// Collects the public structs of every file below `folder`. Relies on rustfmt's one field per line.
+/// Collects the public structs of every file below `folder`. Relies on rustfmt to put each field on its own line.
 fn read_structs(folder: &Path, structs: &mut Structs) -> Result<()> {
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
         let path = entry?.path();

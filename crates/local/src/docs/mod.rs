@@ -1,6 +1,6 @@
-//! Test helpers that compare the generated parts of a page in `docs/` with the code, or rewrite them.
+//! Test helpers that check the generated parts of a page in `docs/` against the code, or regenerate those parts.
 //!
-//! Pages are read when a test runs, so that editing one recompiles nothing.
+//! Pages are read at run time, so that editing a page does not cause a recompile.
 
 mod config_keys;
 
@@ -16,9 +16,9 @@ pub fn read(page: &str) -> Result<String> {
     fs::read_to_string(path(page)).with_context(|| format!("cannot read docs/{page}"))
 }
 
-/// Fails if `generate` changes the page. With `UPDATE=1` it writes the result instead.
+/// Fails if the output of `generate` differs from the page. With `UPDATE=1`, writes that output to the page instead.
 pub fn check(page: &str, generate: impl FnOnce(&str) -> Result<String>) -> Result<()> {
-    // Tests of several crates update different parts of one page at the same time.
+    // Lock the page, because tests of several crates update different parts of it at the same time.
     let lock = File::open(path(page)).with_context(|| format!("cannot open docs/{page}"))?;
     lock.lock()?;
     let current = read(page)?;

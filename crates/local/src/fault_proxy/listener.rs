@@ -1,4 +1,5 @@
-//! A proxy's listening socket. It can follow the proxy's target, and refuse connections while the target is down.
+//! A proxy's listening socket. Optionally, it monitors the proxy's target and refuses connections while the target is
+//! down.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,7 +22,7 @@ pub(super) struct Listener {
 
 enum Socket {
     Listening(TcpListener),
-    /// Not listening. The socket reserves the port, if it could be bound.
+    /// Not listening. The bound socket keeps the port reserved. `None` means that the bind failed.
     Refusing(Option<TcpSocket>),
 }
 
@@ -38,7 +39,8 @@ impl Listener {
     pub(super) async fn accept(&mut self, faults: &watch::Receiver<FaultState>) -> io::Result<TcpStream> {
         loop {
             if let Some(target) = self.followed {
-                // A frozen link simulates a lost host, which does not refuse connections.
+                // Keep listening while the link is frozen. A freeze simulates a lost host, and connections to a lost
+                // host hang rather than being refused.
                 let is_frozen = faults.borrow().mode == ProxyMode::Freeze;
                 self.set_listening(is_frozen || is_taken(target));
             }
@@ -84,8 +86,8 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Whether something listens on a loopback port. The check binds the port instead of connecting, because a connection
-/// would appear in PostgreSQL's log. Both this socket and the server's use SO_REUSEADDR. So the bind fails only if the
-/// server is listening, and it does not keep the server from starting.
+/// would appear in PostgreSQL's log. Both this check and the server set SO_REUSEADDR. The bind therefore fails only if
+/// the server is listening, and the check cannot keep the server from starting.
 fn is_taken(port: u16) -> bool {
     bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
 }

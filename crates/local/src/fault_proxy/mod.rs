@@ -1,4 +1,4 @@
-//! A named TCP proxy that injects network faults. Every link between two processes passes through one.
+//! A named TCP proxy that injects network faults. Every link between two processes passes through such a proxy.
 //!
 //! ```text
 //! a ──► listener ──► relay ──► b       one task per proxy, one per connection, two per direction
@@ -41,12 +41,12 @@ pub enum ProxyMode {
         bytes_per_second: u32,
         delay: Duration,
     },
-    /// Drops the bytes from the caller. A connection that lost any is reset when the mode ends.
+    /// Drops the bytes that the caller sends. When this mode ends, each connection that lost bytes is reset.
     DropForth,
-    /// Drops the bytes sent back to the caller. A connection that lost any is reset when the mode ends.
+    /// Drops the bytes sent back to the caller. When this mode ends, each connection that lost bytes is reset.
     DropBack,
-    /// Simulates packet loss as a TCP user sees it: no byte is lost, but `percent` of the chunks are delayed by
-    /// `pause`, and so is the data after them.
+    /// Simulates the effect of packet loss on a TCP connection. No byte is lost, but `percent` of the chunks are
+    /// delayed by `pause`. A delayed chunk also holds up the data that follows it.
     Stutter {
         percent: u8,
         pause: Duration,
@@ -57,7 +57,7 @@ pub enum ProxyMode {
 #[derive(Clone, Copy)]
 struct FaultState {
     mode: ProxyMode,
-    /// The number of calls to `strand`. Connections opened before the last one silently drop all data.
+    /// The number of calls to `strand`. Connections opened before the latest call silently drop all data.
     stranded: u64,
 }
 
@@ -72,7 +72,7 @@ pub struct FaultProxy {
     task: Option<JoinHandle<()>>,
 }
 
-/// The connections to a listener that come from one host's processes.
+/// A link that shares another link's listener. It handles only the connections from one simulated host.
 #[derive(Clone)]
 struct Branch {
     host_dir: PathBuf,
@@ -91,8 +91,9 @@ impl FaultProxy {
         FaultProxy::start(name, address, target, false)
     }
 
-    /// Like [`FaultProxy::open`], but it refuses connections while nothing listens at `target`. libpq tries a URL's
-    /// next host after a refusal, but not after a connection that is accepted and then closed.
+    /// Like [`FaultProxy::open`], but refuses connections while nothing listens at `target`. This matters for a URL
+    /// with several hosts: libpq tries the next host if a connection is refused, but not if it is accepted and then
+    /// closed.
     pub fn open_while_target_listens(name: &str, port: u16, target: u16) -> Result<FaultProxy> {
         FaultProxy::start(name, (Ipv4Addr::LOCALHOST, port).into(), target, true)
     }
@@ -109,7 +110,8 @@ impl FaultProxy {
     }
 
     /// Creates a separate link for the connections that one simulated host makes to this proxy. All members of a group
-    /// connect to a peer at the same address, so a connection's host is found from the process that owns its socket.
+    /// connect to a peer at the same address, so the address does not show which host is calling. The proxy finds the
+    /// host by looking up the process that owns the calling socket.
     pub(crate) fn branch(&self, name: &str, host_dir: PathBuf) -> FaultProxy {
         let taken = Arc::new(AtomicU64::new(0));
         let (weather, watched) = watch::channel(FaultState { mode: ProxyMode::Pass, stranded: 0 });

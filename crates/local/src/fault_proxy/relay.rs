@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use super::{FaultState, ProxyMode};
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The number of chunks buffered per direction. Beyond it, a delayed link applies backpressure.
+/// The number of chunks buffered per direction. When a delayed link fills this buffer, it stops reading from the
+/// sender.
 const CHUNKS_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
@@ -23,7 +24,7 @@ enum Direction {
 /// A socket failed, or the link was cut.
 struct ConnectionLost;
 
-/// A chunk and when it is due.
+/// The bytes of one read, and the time at which to forward them.
 struct Chunk {
     due: Instant,
     bytes: Vec<u8>,
@@ -44,7 +45,7 @@ pub(super) fn reset(stream: &TcpStream) {
     stream.set_zero_linger().ok();
 }
 
-/// Forwards bytes in both directions until both end, one fails, or the link is cut.
+/// Forwards bytes in both directions. Returns when both directions reach EOF, a socket fails, or the link is cut.
 pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: watch::Receiver<FaultState>) {
     for stream in [&caller, &callee] {
         // A failure here only affects latency.
@@ -152,7 +153,8 @@ async fn write(
             free_at = free_at.max(chunk.due) + takes;
             chunk.due = free_at;
         }
-        // Skip the timer if the chunk is due: with its 1 ms resolution, it would delay every chunk.
+        // Do not sleep if the chunk is already due. The timer has a resolution of 1 ms, so sleeping would delay every
+        // chunk.
         if chunk.due > Instant::now() {
             tokio::time::sleep_until(chunk.due).await;
         }

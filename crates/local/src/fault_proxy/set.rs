@@ -17,7 +17,7 @@ impl FaultProxies {
         self.hops.insert(hop.name().to_owned(), hop);
     }
 
-    /// Removes all proxies to or from a party that has left the fleet.
+    /// Removes the proxies of all links to or from `party`, such as a node that has left the fleet.
     pub(crate) fn drop_around(&mut self, party: &str) {
         self.hops.retain(|_, hop| !leads_around(hop, party));
     }
@@ -38,14 +38,15 @@ impl FaultProxies {
         around.for_each(|hop| hop.set(mode));
     }
 
-    /// Changes both directions between two nodes, and nothing else: clients still reach both.
+    /// Sets the mode of the links between two nodes, in both directions. Clients' links to these nodes are not
+    /// affected.
     pub fn set_between(&self, one: u64, other: u64, mode: ProxyMode) {
         for (from, to) in [(one, other), (other, one)] {
             self.set_link(from, to, mode);
         }
     }
 
-    /// Changes the link on which one node calls another.
+    /// Sets the mode of the link on which node `from` calls node `to`.
     pub fn set_link(&self, from: u64, to: u64, mode: ProxyMode) {
         if let Some(hop) = self.hops.get(&format!("n{from}->n{to}")) {
             hop.set(mode);
@@ -58,7 +59,7 @@ impl FaultProxies {
         self.set_link(to, from, ProxyMode::DropBack);
     }
 
-    /// Makes all open connections of this party silently drop their data.
+    /// Makes all open connections to or from `party` silently drop their data.
     pub fn strand_around(&self, party: &str) {
         let around = self.hops.values().filter(|hop| leads_around(hop, party));
         around.for_each(FaultProxy::strand);

@@ -75,7 +75,7 @@ async fn delayed_link_delivers_all_bytes_late() {
 }
 
 #[tokio::test]
-async fn connection_that_lost_bytes_is_reset_when_the_drop_ends() {
+async fn connection_that_lost_bytes_is_reset_when_the_proxy_stops_dropping() {
     let hop = echo().await;
     let mut stream = TcpStream::connect(hop.address()).await.unwrap();
     call(&mut stream).await.unwrap();
@@ -147,7 +147,7 @@ async fn silence_drops_a_nodes_requests_and_responses() {
 }
 
 #[tokio::test]
-async fn following_proxy_refuses_connections_while_its_target_is_down_unless_frozen() {
+async fn proxy_can_refuse_connections_while_its_target_is_down_except_when_frozen() {
     let ports = crate::free_ports(2).unwrap();
     let hop = FaultProxy::open_while_target_listens("client->pg", ports[0], ports[1]).unwrap();
     let expect = async |is_accepted: bool| {

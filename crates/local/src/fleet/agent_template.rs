@@ -14,7 +14,7 @@ use crate::provider::ExternalAddress;
 use crate::system::os;
 use crate::system::pid_file::PidFile;
 
-/// The settings shared by a fleet's agents, kept for agents that are added later.
+/// The settings that all agents of a fleet share. The fleet keeps them so that it can add agents later.
 pub(super) struct AgentTemplate {
     pub(super) program: PathBuf,
     pub(super) schemas: Vec<(String, PathBuf)>,

@@ -15,12 +15,12 @@ use crate::poll::until;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Fleet {
-    /// The folder of the store that [`Fleet::add_backup_stores`] gives a region.
+    /// The folder in which [`Fleet::add_backup_stores`] puts a region's store.
     pub fn backup_dir(&self, region: &str) -> PathBuf {
         self.dir.join(format!("backups-{region}"))
     }
 
-    /// Adds a store to each region that has an agent and no store. With `pitr_days` 0, no WAL is archived.
+    /// Adds a store to each region that has an agent but no store yet. If `pitr_days` is 0, no WAL is archived.
     pub async fn add_backup_stores(&self, pitr_days: u32) -> Result<()> {
         let regions: BTreeSet<&str> = self.agents.iter().map(|agent| agent.region()).collect();
         for region in regions {
@@ -40,7 +40,7 @@ impl Fleet {
         }
         let dir = self.backup_dir(region);
         fs::create_dir_all(&dir)?;
-        // pgBackRest runs as PostgreSQL's user.
+        // Let other users enter the folder, because pgBackRest runs as PostgreSQL's user.
         fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
         let request = AddStoreRequest {
             request_id: uuid::Uuid::new_v4().to_string(),

@@ -16,10 +16,10 @@ use crate::system::os;
 use crate::system::pid_file::PidFile;
 use crate::{Binaries, schemas};
 
-/// The most members that the registry allows in a group.
+/// The maximum number of members that the registry allows in a group.
 const MEMBERS_MAX: usize = 5;
 
-/// Called with the name of each startup stage and the time until it was reached.
+/// A callback that receives the name of each startup stage and the time that it took to reach that stage.
 pub(super) type StageCallback = Box<dyn Fn(&str, Duration) + Send + Sync>;
 
 /// Which processes are restarted when they die.
@@ -98,20 +98,21 @@ impl Builder {
         self
     }
 
-    /// Limits the groups that Reeve manages to these regions. The other regions are for external groups.
+    /// Creates managed groups only in these regions. The other regions are left for external groups.
     pub fn own_groups<'a>(mut self, regions: impl IntoIterator<Item = &'a str>) -> Builder {
         self.own_groups = Some(regions.into_iter().map(str::to_owned).collect());
         self
     }
 
-    /// The number of members in each region's group. The first is `<region>-1`, after which the group is named, and the
-    /// standbys are `<region>-2` and so on. A restarted fleet gains missing members, and never loses any.
+    /// The number of members in each region's group. The first member and the group are both named `<region>-1`. The
+    /// standbys are `<region>-2` and so on. When an existing fleet is restarted, a smaller group grows to this number,
+    /// but a larger group does not shrink.
     pub fn members(mut self, members: usize) -> Builder {
         self.members = members;
         self
     }
 
-    /// A schema channel and its folder, known to every agent.
+    /// Adds a schema channel and its folder to every agent's configuration.
     pub fn schema(mut self, channel: &str, dir: impl Into<PathBuf>) -> Builder {
         self.schemas.push((channel.to_owned(), dir.into()));
         self
@@ -129,37 +130,37 @@ impl Builder {
         self
     }
 
-    /// Further settings of each node, as in its configuration file.
+    /// Additional settings for every node, in the format of the node's configuration file.
     pub fn node_settings(mut self, settings: Table) -> Builder {
         self.node_settings = settings;
         self
     }
 
-    /// A variable that every node is started with.
+    /// Sets an environment variable for every node.
     pub fn node_env(mut self, key: &str, value: &str) -> Builder {
         self.node_env.push((None, key.to_owned(), value.to_owned()));
         self
     }
 
-    /// A variable that one node is started with.
+    /// Sets an environment variable for one node.
     pub fn node_env_of(mut self, node: u64, key: &str, value: &str) -> Builder {
         self.node_env.push((Some(node), key.to_owned(), value.to_owned()));
         self
     }
 
-    /// Further settings of each agent.
+    /// Additional settings for every agent.
     pub fn agent_settings(mut self, settings: Table) -> Builder {
         self.agent_settings = settings;
         self
     }
 
-    /// A variable that every agent is started with.
+    /// Sets an environment variable for every agent.
     pub fn agent_env(mut self, key: &str, value: &str) -> Builder {
         self.agent_env.push((None, key.to_owned(), value.to_owned()));
         self
     }
 
-    /// A variable that one agent is started with.
+    /// Sets an environment variable for one agent.
     pub fn agent_env_of(mut self, agent: &str, key: &str, value: &str) -> Builder {
         self.agent_env.push((Some(agent.to_owned()), key.to_owned(), value.to_owned()));
         self
@@ -196,7 +197,8 @@ impl Builder {
             self.members
         );
         let binaries = self.binaries.take().map_or_else(Binaries::find, Ok)?;
-        // Lower the free disk threshold only for this build's agent. An agent of another release may not know that key.
+        // Lower `health.min_free_disk_mb` only if the agent program is from this build. An agent from another release
+        // may not know that setting.
         if Binaries::find()
             .is_ok_and(|own| own.agent.canonicalize().ok() == binaries.agent.canonicalize().ok())
         {

@@ -59,7 +59,7 @@ impl Fleet {
         Ok(agent)
     }
 
-    /// The agent that the registry names as the acting agent of an external group.
+    /// Asks the registry which agent currently manages an external group's server. The group's other agents are spares.
     pub async fn acting_agent(&self, group: &str) -> Result<&Agent> {
         self.agent(&self.group(group).await?.primary)
     }

@@ -12,17 +12,17 @@ use super::Fleet;
 use crate::agent::Agent;
 use crate::poll::until;
 
-/// Enough for a clone on a loaded machine.
+/// Long enough for a standby to clone its primary on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Fleet {
-    /// Enrolls and starts one more agent for a group, named `<region>-<next free number>`. This returns before the new
-    /// member has cloned the primary. Use [`Fleet::wait_replicated`] to wait for that.
+    /// Enrolls and starts one more agent for a group. The agent is named `<region>-<next free number>`. This returns
+    /// before the new member has cloned the primary. Use [`Fleet::wait_replicated`] to wait for the clone.
     pub async fn add_member(&mut self, group: &str, region: &str) -> Result<Arc<Agent>> {
         let ports = self.plan.draw_member(group, region)?;
         let agent = self.agent_template.make(&ports, &self.dir, &self.ledger)?;
-        // Retry, because the registry refuses the token until the primary's agent reports that it supports standbys.
+        // Retry, because the registry issues no token until the primary's agent has reported support for standbys.
         let token = until(&format!("a join token for {}", agent.name()), JOIN_TIMEOUT, async || {
             Ok(Some(self.agent_token(&agent).await?))
         })
@@ -39,7 +39,8 @@ impl Fleet {
         Ok(agent)
     }
 
-    /// Joins a stopped member again with a new token, as after a restore of the registry. It keeps its data.
+    /// Joins a stopped member again with a new token, as an operator would after restoring the registry. The member
+    /// keeps its data.
     pub async fn join_again(&self, member: &str) -> Result<()> {
         let agent = self.agent(member)?;
         agent.join(&self.agent_token(agent).await?).await
@@ -51,14 +52,14 @@ impl Fleet {
         members.cloned().collect()
     }
 
-    /// Roles, lag and history, as the registry's leader knows them.
+    /// Returns a group's replication status (roles, lag and history) from the registry's leader.
     pub async fn replication(&self, group: &str) -> Result<ReplicationStatus> {
         let request = GetReplicationRequest { group: group.to_owned() };
         let response = self.api.groups().get_replication(request).await?;
         response.into_inner().status.context("a response without a status")
     }
 
-    /// Waits until a group has a running primary that may admit clients, and returns it.
+    /// Waits until a group has a running primary that is allowed to accept clients. Returns the primary's agent.
     pub async fn primary(&self, group: &str) -> Result<&Agent> {
         until(&format!("a primary of {group}"), TIMEOUT, async || {
             let status = self.replication(group).await?;
@@ -67,8 +68,8 @@ impl Fleet {
         .await
     }
 
-    /// Waits until every standby of a group streams, and the primary has confirmed a quorum that includes all standbys
-    /// in the primary's region. Returns the primary.
+    /// Waits until every standby of a group is streaming. Also waits until the primary has confirmed a quorum that
+    /// includes all standbys in its own region. Returns the primary's agent.
     pub async fn wait_replicated(&self, group: &str) -> Result<&Agent> {
         until(&format!("all standbys of {group} to stream"), TIMEOUT, async || {
             let status = self.replication(group).await?;

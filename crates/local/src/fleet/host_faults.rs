@@ -1,7 +1,7 @@
-//! Faults of one member's host and of its network links.
+//! Injects faults into a group member's host and its network links.
 //!
-//! A cut link drops packets silently: connections hang, and are not refused. A fleet that was built with
-//! [`Builder::direct`](super::Builder::direct) has no links to cut.
+//! In this module, cutting a link means setting it to `ProxyMode::Freeze`, so connections hang instead of being
+//! refused. A fleet that was built with [`Builder::direct`](super::Builder::direct) has no links to cut.
 
 use anyhow::{Result, ensure};
 
@@ -26,7 +26,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Ends every fault of a member: its links work, its processes continue, and its agent runs.
+    /// Undoes all faults of a member. Restores its links, resumes its processes, and starts its agent if necessary.
     pub fn restore_host(&self, member: &str) -> Result<()> {
         let agent = self.agent(member)?;
         self.set_host_links(member, ProxyMode::Pass);
@@ -47,14 +47,14 @@ impl Fleet {
         Ok(())
     }
 
-    /// Cuts replication between a member and all others of its group. Clients still reach it.
+    /// Cuts replication between a member and the rest of its group. Clients can still reach the member.
     pub fn cut_from_peers(&self, member: &str) -> Result<()> {
         let peers = self.members(self.agent(member)?.group());
         let mut peers = peers.iter().filter(|peer| peer.name() != member);
         peers.try_for_each(|peer| self.cut_between(member, peer.name()))
     }
 
-    /// Changes every link on which one member replicates from another.
+    /// Sets the mode of every replication link between members.
     pub fn set_replication_links(&self, mode: ProxyMode) {
         let names = self.hops.names().filter(|name| name.starts_with("pg "));
         names.filter_map(|name| self.hops.get(name).ok()).for_each(|link| link.set(mode));

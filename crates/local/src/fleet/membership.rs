@@ -25,8 +25,8 @@ impl Fleet {
         self.plan.spares.iter().map(NodePorts::address).collect()
     }
 
-    /// Adds the next spare node with a join token, as an operator would. It may not be a voter yet on return. The
-    /// agents' node lists are not updated.
+    /// Adds the next spare node with a join token, as an operator would. When this returns, the node might not be a
+    /// voter yet. The node is not added to the agents' configuration.
     pub async fn add_node(&mut self) -> Result<Arc<Node>> {
         ensure!(
             self.supervisor.is_none(),
@@ -44,7 +44,7 @@ impl Fleet {
         Ok(node)
     }
 
-    /// Permanently removes a node, which may be the leader. Returns once it has left the cluster and has stopped.
+    /// Permanently removes a node, which may be the leader. Returns once the node has left the cluster and stopped.
     pub async fn remove_node(&mut self, id: u64) -> Result<()> {
         self.ask_to_remove(id).await?;
         self.forget_node(id).await
@@ -68,7 +68,7 @@ impl Fleet {
         .await
     }
 
-    /// Waits until a node has left the cluster, stops its process, and removes its proxies.
+    /// Waits until a node has left the cluster. Then stops the node's process and removes its proxies.
     pub async fn forget_node(&mut self, id: u64) -> Result<()> {
         let node = self.nodes.iter().find(|node| node.id() == id);
         let node = node.cloned().with_context(|| format!("there is no node {id}"))?;
@@ -81,7 +81,7 @@ impl Fleet {
         self.plan.save(&self.dir)
     }
 
-    /// Waits until another node is the leader and no longer lists this one as a member.
+    /// Waits until another node is the leader, and that leader no longer lists node `id` as a member.
     async fn wait_gone(&self, id: u64) -> Result<()> {
         until(&format!("the end of node {id}'s membership"), TIMEOUT, async || {
             let leader = self.leader_now().await?.filter(|leader| *leader != id);

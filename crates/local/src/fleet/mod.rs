@@ -134,7 +134,8 @@ impl Fleet {
         IdentityFiles::admin(&self.dir)
     }
 
-    /// Waits until the leader of the highest term that any running node reports is itself running, and returns it.
+    /// Waits until there is a running leader, and returns it. If the running nodes report different leaders, the
+    /// report with the highest term counts.
     pub async fn leader(&self) -> Result<&Node> {
         match until("a leader", LEADER_TIMEOUT, async || self.leader_now().await).await {
             Ok(id) => self.node(id),
@@ -173,7 +174,7 @@ impl Fleet {
         Ok(leader)
     }
 
-    /// Creates a join token. `scope` lists the ids or slugs of the tenants that it is limited to.
+    /// Creates a join token. The new identity is limited to the tenants in `scope`, given as ids or slugs.
     pub async fn token(&self, role: Role, name: &str, region: &str, scope: &[&str]) -> Result<JoinToken> {
         self.create_token(CreateJoinTokenRequest {
             role: role.into(),
@@ -207,7 +208,8 @@ impl Fleet {
         Ok(JoinToken::parse(&answer.token)?)
     }
 
-    /// A new identity of this role, enrolled as on a real machine. An empty scope means the whole fleet.
+    /// Enrolls a new identity with this role, using a join token as a real client does. An empty scope means the whole
+    /// fleet.
     pub async fn enroll(&self, role: Role, name: &str, scope: &[&str]) -> Result<Credentials> {
         let token = self.token(role, name, "", scope).await?;
         let key = KeyRequest::generate()?;
@@ -227,8 +229,8 @@ impl Fleet {
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        // Stop all instances now, in parallel. A primary with standbys loses its lease soon after its agent has
-        // stopped, and must finish a clean shutdown before then.
+        // Stop all PostgreSQL instances now, in parallel. If a primary has standbys, its lease expires soon after its
+        // agent has stopped. The primary must finish a clean shutdown before the lease expires.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {
@@ -257,7 +259,7 @@ impl Fleet {
         }
     }
 
-    /// Stops restarting processes that die.
+    /// Disables the automatic restart of processes that die.
     fn retire(&mut self) {
         if let Some(supervisor) = self.supervisor.take() {
             supervisor.abort();
@@ -276,7 +278,7 @@ impl Drop for Fleet {
             tracing::warn!(%error, "a process could not be stopped");
         }
         leak_scan::report(|| self.leaks());
-        // Keep the logs of a failed test. REEVE_KEEP keeps them in any case.
+        // Keep the logs if the test failed, or if REEVE_KEEP is set.
         let is_kept = std::thread::panicking() || std::env::var_os("REEVE_KEEP").is_some();
         if is_kept {
             eprintln!("the fleet's files are kept in {}", self.dir.display());

@@ -12,7 +12,7 @@ use crate::node::{Node, NodeSpec};
 use crate::port_plan::{NodePorts, PortPlan, local};
 use crate::system::pid_file::PidFile;
 
-/// The settings shared by a fleet's nodes, kept for nodes that are added later.
+/// The settings that all nodes of a fleet share. The fleet keeps them so that it can add nodes later.
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
@@ -75,8 +75,10 @@ impl NodeTemplate {
         config.write(&config_path(dir, node)).map(drop)
     }
 
-    /// A node's environment; later variables override earlier ones. The web listener is set through variables, because
-    /// the configuration file of a fleet that an earlier release created has no `[web]` settings.
+    /// A node's environment variables. Later entries override earlier ones.
+    ///
+    /// The web listener is configured through variables because the configuration file may have no `[web]` settings.
+    /// That is the case if an earlier release created the fleet.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
         let web = [
             ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),

@@ -82,8 +82,8 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Allows webhooks and change stream sinks to use the loopback address. Release 0.1 has neither feature and rejects
-    /// the call, which is not treated as an error.
+    /// Allows webhooks and change stream sinks to use the loopback address. A registry of release 0.1 has neither
+    /// feature and rejects the call. This function ignores that rejection.
     async fn allow_loopback(&self) -> Result<()> {
         let request = ChangeAllowedHostsRequest {
             request_id: "allow-loopback".to_owned(),
@@ -104,7 +104,7 @@ impl Fleet {
         self.agents.iter().any(|agent| agent.group() != agent.name())
     }
 
-    /// Joins the nodes one at a time, so that their ids match the port plan.
+    /// Joins the nodes one at a time, so that each node is assigned the id that the port plan expects.
     async fn admit_nodes(&self) -> Result<()> {
         for node in self.nodes.iter().skip(1) {
             let token = self.token(Role::Node, "", "", &[]).await?;

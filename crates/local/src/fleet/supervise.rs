@@ -30,9 +30,9 @@ async fn run(nodes: Vec<Arc<Node>>, agents: Vec<Arc<Agent>>) {
         let agents = agents.iter().map(|agent| (agent.name().to_owned(), agent.process()));
         for (name, process) in nodes.chain(agents) {
             match process.revive() {
-                Ok(true) => info!(name, "died and was restarted"),
+                Ok(true) => info!(name, "a process died and was restarted"),
                 Ok(false) => {}
-                Err(error) => warn!(name, %error, "died and could not be restarted"),
+                Err(error) => warn!(name, %error, "a process died and could not be restarted"),
             }
         }
     }

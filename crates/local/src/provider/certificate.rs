@@ -1,4 +1,4 @@
-//! A server certificate for the loopback, signed by a CA that signs nothing else.
+//! Creates a server certificate for the loopback address, and a dedicated CA that signs it.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;

@@ -1,10 +1,11 @@
-//! Adds TLS in front of a PostgreSQL server on the loopback address that has no TLS, or no verifiable certificate.
+//! A proxy that terminates TLS for a PostgreSQL server on the loopback address. It is for servers that have no TLS or
+//! no verifiable certificate.
 //!
-//! The connection to the server is never encrypted. Over TLS the server would offer SCRAM with channel binding, which
-//! fails through any proxy.
+//! The connection from the proxy to the server is never encrypted. If it used TLS, the server would offer SCRAM with
+//! channel binding, which fails through a proxy.
 //!
-//! A client that does not ask for TLS is forwarded without it, for two reasons. Cancel requests arrive without TLS. And
-//! the isolation check must find out whether the server itself accepts unencrypted connections.
+//! The proxy also forwards clients that do not ask for TLS, for two reasons. First, cancel requests arrive without
+//! TLS. Second, the isolation check must find out whether the server itself accepts unencrypted connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The delay after a failed `accept`, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Listens on 127.0.0.1. Dropping it closes the listener and all connections.
+/// A running proxy on 127.0.0.1. Dropping it closes the listener and all connections.
 pub struct TlsForwarder {
     port: u16,
     ca_file: PathBuf,
@@ -37,7 +38,8 @@ pub struct TlsForwarder {
 }
 
 impl TlsForwarder {
-    /// Keeps its certificate and its port in `dir`, and uses them again if they are there.
+    /// Starts a proxy in front of `server`. The proxy saves its certificate and port in `dir`, and reuses them at the
+    /// next start.
     pub async fn start(dir: &Path, server: SocketAddr) -> Result<TlsForwarder> {
         ensure!(
             server.ip().is_loopback(),
@@ -58,7 +60,7 @@ impl TlsForwarder {
         self.port
     }
 
-    /// The CA with which clients verify it.
+    /// The CA file that clients use to verify the proxy's certificate.
     pub fn ca_file(&self) -> &Path {
         &self.ca_file
     }

@@ -12,7 +12,8 @@ use crate::postgres::{Postgres, owner_command};
 use crate::system::os;
 
 const MAJORS: std::ops::RangeInclusive<u32> = 15..=18;
-/// Kept apart from `postgresql.auto.conf`, which belongs to `ALTER SYSTEM`.
+/// The file with the provider's settings. They do not go into `postgresql.auto.conf`, because `ALTER SYSTEM` writes
+/// that file.
 const SETTINGS_FILE: &str = "provider.conf";
 
 pub(super) struct Instance {
@@ -38,7 +39,7 @@ impl Instance {
         self.file("server.log")
     }
 
-    /// Creates the data folder unless it exists: an empty one, or a replica of `primary`.
+    /// Creates the data folder unless it exists. Clones `primary` if it is given, and runs `initdb` otherwise.
     pub(super) async fn create(&self, primary: Option<&Postgres>) -> Result<()> {
         if self.file("PG_VERSION").exists() {
             return Ok(());
@@ -59,7 +60,7 @@ impl Instance {
         clone.args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf"]);
         clone.args(["--username", SUPERUSER, "--port", &primary.port().to_string()]);
         succeed(clone.arg("--host").arg(primary.socket_dir())).await?;
-        // The primary's log was copied too.
+        // `pg_basebackup` also copied the primary's log file, so remove the copy.
         Ok(fs::remove_file(self.log())?)
     }
 
@@ -114,7 +115,7 @@ pub(super) fn find_bin_dir() -> Result<PathBuf> {
     )
 }
 
-/// When root runs the fleet, makes PostgreSQL's user the owner of a file.
+/// Makes PostgreSQL's user the owner of a file. Does nothing unless this process runs as root.
 pub(super) async fn give_to_postgres(path: &Path) -> Result<()> {
     if !os::is_root() {
         return Ok(());
@@ -123,7 +124,7 @@ pub(super) async fn give_to_postgres(path: &Path) -> Result<()> {
     succeed(Command::new("chown").args([OsStr::new(&owner), path.as_os_str()])).await
 }
 
-/// A path as a value in `postgresql.conf`.
+/// Quotes a path for use in `postgresql.conf`.
 pub(super) fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
     format!("'{}'", text.replace('\\', r"\\").replace('\'', "''"))

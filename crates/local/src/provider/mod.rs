@@ -1,5 +1,5 @@
-//! Simulates a cloud provider's PostgreSQL server. It has its own CA, data that is not Reeve's, and an account for
-//! Reeve.
+//! Simulates a cloud provider's PostgreSQL server. The server has its own CA, an account for Reeve, and a database
+//! that belongs to another application.
 
 mod certificate;
 mod forwarder;
@@ -23,16 +23,17 @@ use crate::system::{os, ports};
 pub const ACCOUNT: &str = "admin";
 /// The provider's own superuser, which logs in only over the socket.
 pub const SUPERUSER: &str = "provider";
-/// The name of a login that is not Reeve's, and of its database. The database has a table `invoice`, and PUBLIC may
-/// connect to it.
+/// The name of another application's login role, and also of its database. PUBLIC may connect to that database, which
+/// has a table `invoice`.
 pub const FOREIGN: &str = "billing";
 pub const FOREIGN_PASSWORD: &str = "billing-password";
 
 const HOST: &str = "127.0.0.1";
-/// The length of Reeve's own passwords, which the scan for leaked secrets recognises.
+/// The length of the account's password. It equals the length of Reeve's own passwords, so that the scan for leaked
+/// secrets recognises this password too.
 const PASSWORD_CHARS: usize = 43;
 
-/// One line for each object that the whole server shares.
+/// Lists the server-wide objects, such as roles and databases, one per line.
 const SHARED_OBJECTS: &str = "\
     SELECT 'role ' || rolname || ' ' || md5(r::text) FROM pg_authid r \
     UNION ALL SELECT concat_ws(' ', 'member', member::regrole, 'of', roleid::regrole, md5(m::text)) \
@@ -63,12 +64,12 @@ pub struct ExternalAddress {
     pub reader: Option<(String, u16)>,
 }
 
-/// The server's settings. The default is the most restrictive provider.
+/// The server's settings. The defaults simulate the most restrictive provider.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The account has REPLICATION.
     pub replication: bool,
-    /// The account may set `session_replication_role`, as the target of an online move needs.
+    /// The account may set `session_replication_role`. An online move needs this privilege on its target server.
     pub replication_role: bool,
     /// The account is a superuser.
     pub superuser: bool,
@@ -78,11 +79,11 @@ pub struct Options {
     pub without_tls: bool,
     /// The server asks for no password.
     pub trust: bool,
-    /// A streaming replica is the reader endpoint.
+    /// The server has a streaming replica, which serves as the reader endpoint.
     pub replica: bool,
     /// Further lines of `postgresql.conf`.
     pub settings: Vec<String>,
-    /// PostgreSQL's programs. Default: `REEVE_TEST_PG_BIN`, or else the newest version that is installed.
+    /// The folder with PostgreSQL's programs. Default: `REEVE_TEST_PG_BIN`, or else the newest installed version.
     pub bin_dir: Option<PathBuf>,
     /// Keeps the server in this folder. An existing server there is restarted. Default: a temporary folder.
     pub dir: Option<PathBuf>,
@@ -130,7 +131,7 @@ impl Provider {
         Ok(fs::read_to_string(self.password_file())?.trim_end().to_owned())
     }
 
-    /// The primary, to query it as the superuser, or to freeze or kill it.
+    /// The primary. Tests can query it as the superuser, freeze it or kill it.
     pub fn postgres(&self) -> &Postgres {
         self.primary.postgres()
     }
@@ -154,8 +155,8 @@ impl Provider {
         self.postgres().ask(database, statement).await
     }
 
-    /// One line for each role, membership, database, setting and slot, and for the contents of the databases that
-    /// are not Reeve's. A line changes when its object does.
+    /// Lists the server's objects, one per line. The list has every role, membership, database, setting and slot, and
+    /// the contents of the databases that do not belong to Reeve. When an object changes, its line changes.
     pub async fn objects(&self) -> Result<BTreeSet<String>> {
         let shared = self.sql("postgres", SHARED_OBJECTS).await?;
         let mut lines: BTreeSet<String> = shared.lines().map(str::to_owned).collect();
@@ -173,7 +174,7 @@ impl Provider {
         self.primary.stop().await
     }
 
-    /// Starts the primary again, after stopping it if it runs.
+    /// Stops the primary if it is running, and starts it again.
     pub async fn restart(&self) -> Result<()> {
         self.primary.stop().await?;
         self.primary.start().await
@@ -308,8 +309,8 @@ fn rules(options: &Options) -> String {
     let allows_plain_text = options.plain_text || options.without_tls;
     let kind = if allows_plain_text { "host" } else { "hostssl" };
     let method = if options.trust { "trust" } else { "scram-sha-256" };
-    // `trust` is safe for the socket, because it is in the data folder, which only PostgreSQL's user and root can
-    // enter.
+    // `trust` is safe for the Unix socket. The socket is in the data folder, which only PostgreSQL's user and root
+    // can enter.
     format!(
         "local all {SUPERUSER} trust\nlocal replication {SUPERUSER} trust\n{kind} all all {HOST}/32 {method}\n"
     )

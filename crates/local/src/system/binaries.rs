@@ -19,20 +19,20 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds both, as [`program`] does.
+    /// Finds both programs with [`program`].
     pub fn find() -> Result<Binaries> {
         Ok(Binaries { registry: program("reeve-registry")?, agent: program("reeve-agent")? })
     }
 }
 
-/// Finds only the registry's program, for offline work on the registry's files, which needs no agent.
+/// Finds only `reeve-registry`. Offline commands that work on the registry's files do not need the agent program.
 pub fn registry() -> Result<PathBuf> {
     program("reeve-registry")
 }
 
 /// Looks for a program in `REEVE_BIN_DIR`, then in this executable's folder and in the folder above.
 ///
-/// Called from a test binary without `REEVE_BIN_DIR`, it first has cargo bring the programs up to date.
+/// If the caller is a test binary and `REEVE_BIN_DIR` is not set, this first runs `cargo build` to update the programs.
 pub fn program(name: &str) -> Result<PathBuf> {
     static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
 
@@ -55,7 +55,7 @@ fn find(name: &str, dirs: &[PathBuf]) -> Result<PathBuf> {
     bail!("{name} is not in {}; build it, or set REEVE_BIN_DIR to its folder", searched.join(", "))
 }
 
-/// A `cargo build` of the programs into the folder of the running test's profile.
+/// A `cargo build` of the programs, with the same profile and target folder as the running test.
 struct Build {
     /// For example `target/debug`.
     profile_dir: PathBuf,
@@ -65,14 +65,16 @@ struct Build {
 }
 
 impl Build {
-    /// `None` unless `executable` is a test binary. Test binaries run from `deps` in one of cargo's profile folders.
+    /// Returns the build to run if `executable` is a test binary and `bin_dir` is not set. A test binary is recognised
+    /// by its location: the `deps` folder inside one of cargo's profile folders.
     fn needed_by(executable: &Path, bin_dir: Option<&Path>) -> Option<Build> {
         let deps = executable.parent().filter(|dir| dir.ends_with("deps"))?;
         let profile_dir = deps.parent()?;
         if bin_dir.is_some() || !profile_dir.join(".cargo-lock").exists() {
             return None;
         }
-        // With an example among the targets, cargo enables the same features as for tests, and reuses the tests' build.
+        // Include an example in the targets. Cargo then enables the same features as for tests, so it can reuse the
+        // crates that it compiled for the tests.
         let mut args = vec!["--workspace", "--bin=reeve-registry", "--bin=reeve-agent", "--example=clinic"];
         // Do not rebuild `reeve` for the CLI's own tests. Cargo has just built it, and another test may be starting it.
         if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
@@ -114,8 +116,8 @@ impl Build {
             .args(&self.args)
             .current_dir(&self.working_dir)
             .stdin(Stdio::null());
-        // Remove the variables that describe the test's package. Some dependencies' build scripts watch them, and would
-        // run again for each package.
+        // Remove the environment variables that describe the test's package. The build scripts of some dependencies
+        // watch these variables, and would rerun whenever a test of another package starts this build.
         for (name, _) in std::env::vars_os().filter(|(name, _)| describes_test_package(name)) {
             cargo.env_remove(name);
         }
@@ -180,7 +182,7 @@ mod tests {
         let output_in_run = |run_id| {
             build.run_once(run_id).unwrap();
             let mut server = Command::new(build.profile_dir.join("server"));
-            // Under `make coverage` this program is instrumented too; its counters stay out of the coverage report.
+            // `make coverage` instruments this program too. Redirect its counters to keep them out of the report.
             server.env("LLVM_PROFILE_FILE", dir.path().join("server.profraw"));
             String::from_utf8(server.output().unwrap().stdout).unwrap()
         };

@@ -10,11 +10,13 @@ use rustix::process::Signal;
 
 use super::os::ProcessIdentity;
 
-/// The programs that belong to a host. Others, such as a user's shell or psql, may merely use the host's folder.
+/// The programs that belong to a host. Other programs, such as a user's shell or psql, are left alone even if they use
+/// the host's folder.
 const PROGRAMS: [&str; 5] = ["reeve-agent", "postgres", "initdb", "pg_basebackup", "pg_rewind"];
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The processes of `PROGRAMS` whose working directory, or one of whose arguments, is a path in `dir`.
+/// Finds the processes that run one of `PROGRAMS` and use `dir`. A process uses `dir` if its working directory or one
+/// of its arguments is a path in `dir`.
 pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -39,14 +41,16 @@ pub(crate) fn thaw(dir: &Path) {
     processes(dir).iter().for_each(|process| process.signal(Signal::CONT));
 }
 
-/// Kills all of a host's processes, so that none can react to the death of another. False if one survived.
+/// Kills all of a host's processes. They are frozen first, so that no process can react to the death of another.
+/// Returns false if a process survived.
 pub(crate) fn kill(dir: &Path) -> bool {
     let frozen = freeze(dir);
     frozen.iter().for_each(|process| process.signal(Signal::KILL));
     frozen.iter().all(|process| process.wait_gone(KILL_TIMEOUT))
 }
 
-/// The name that `/proc/PID/fd` gives the IPv4 socket that connects one local port to another.
+/// Finds the IPv4 socket that connects the local port `from` to the port `to`. Returns the socket's name as it appears
+/// in `/proc/PID/fd`.
 pub(crate) fn socket_name(from: u16, to: u16) -> Option<String> {
     let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
@@ -67,7 +71,7 @@ pub(crate) fn has_socket(dir: &Path, socket: &str) -> bool {
     })
 }
 
-/// `None` if the process has ended, or is another user's.
+/// Whether the process belongs to the host in `dir`. `None` if the process has exited or is owned by another user.
 fn belongs_to(pid: i32, dir: &Path) -> Option<bool> {
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     let program = program.file_name()?.to_str()?;
@@ -82,7 +86,7 @@ fn belongs_to(pid: i32, dir: &Path) -> Option<bool> {
     Some(arguments.any(|argument| Path::new(OsStr::from_bytes(option_value(argument))).starts_with(dir)))
 }
 
-/// `VALUE` of `--name=VALUE`; any other argument as it is.
+/// Returns `VALUE` for an argument of the form `--name=VALUE`. Returns any other argument unchanged.
 fn option_value(argument: &[u8]) -> &[u8] {
     match argument.iter().position(|byte| *byte == b'=') {
         Some(at) if argument.starts_with(b"--") => &argument[at + 1..],

@@ -1,6 +1,8 @@
-//! Records a fleet's child processes on disk. If the process that owns the fleet is killed, the next fleet stops them.
+//! Records a fleet's child processes on disk. If the process that owns the fleet is killed, the next fleet to start
+//! stops the orphaned children.
 //!
-//! Each fleet has one file, in a folder that only this user can write. A file whose owner is alive is left alone.
+//! Each fleet has one file, in a folder that only this user can write. The cleanup skips a fleet whose owning process
+//! is still alive.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -20,7 +22,7 @@ use crate::postgres;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The contents of one owner's file.
+/// The contents of one fleet's file.
 #[derive(Debug, Serialize, Deserialize)]
 struct PidRecord {
     owner: ProcessIdentity,
@@ -28,7 +30,8 @@ struct PidRecord {
     dir: PathBuf,
     is_temporary: bool,
     processes: BTreeMap<String, ProcessIdentity>,
-    /// Data folders of PostgreSQL instances, which outlive their agents. Each is directly in its host's folder.
+    /// The data folders of the PostgreSQL instances, which keep running after their agents die. The parent of each
+    /// data folder is the folder of its simulated host.
     postgres: Vec<PathBuf>,
 }
 
@@ -39,7 +42,7 @@ pub(crate) struct PidFile {
 }
 
 impl PidFile {
-    /// Stops the processes that dead owners left, and creates the file for a fleet in `dir`.
+    /// Stops the orphaned processes of earlier fleets. Then creates the file for the fleet whose folder is `dir`.
     pub(crate) fn open(dir: &Path, is_temporary: bool) -> Result<PidFile> {
         let folder = folder()?;
         reap(&folder)?;
@@ -64,12 +67,13 @@ impl PidFile {
         })
     }
 
-    /// Records a PostgreSQL data folder. Call it before the instance is first started.
+    /// Records a PostgreSQL data folder. Call this before the instance is first started.
     pub(crate) fn postgres(&self, data_dir: &Path) -> Result<()> {
         self.write(|page| page.postgres.push(data_dir.to_owned()))
     }
 
-    /// Stops all recorded processes, waits for them, and removes the file. `is_kept` keeps a temporary fleet's folder.
+    /// Stops all recorded processes, waits for them, and removes the file. Also removes a temporary fleet's folder,
+    /// unless `is_kept` is true.
     pub(crate) fn close(&self, is_kept: bool) {
         let mut page = self.page.lock();
         page.is_temporary &= !is_kept;
@@ -99,7 +103,7 @@ impl PidRecord {
         let postmasters: Vec<ProcessIdentity> =
             self.postgres.iter().filter_map(|dir| postgres::postmaster(dir)).collect();
         for postmaster in &postmasters {
-            // An immediate shutdown, which also ends its children and releases its shared memory.
+            // Request an immediate shutdown, in which the postmaster stops its children and releases its shared memory.
             postmaster.signal(Signal::QUIT);
         }
         let hosts = || self.postgres.iter().filter_map(|dir| dir.parent());
@@ -124,7 +128,7 @@ impl PidRecord {
     }
 }
 
-/// Stops the processes of fleets whose owner was killed, as the start of a fleet does.
+/// Stops the processes of every fleet whose owning process was killed. Starting a fleet does this too.
 pub fn stop_orphans() -> Result<()> {
     reap(&folder()?)
 }
@@ -156,7 +160,8 @@ fn reap(folder: &Path) -> Result<()> {
                 page.end();
                 fs::remove_file(&path).ok();
             }
-            // Skip a file that cannot be parsed. It is the temporary file of a write in progress or an interrupted one.
+            // Skip a file that cannot be parsed. It is the temporary file of a write that is still in progress or was
+            // interrupted.
             None => {}
         }
     }

@@ -1,7 +1,8 @@
 //! Allocates free loopback TCP ports from blocks that this process has locked.
 //!
-//! A port without a listener may belong to another fleet whose node is briefly down. So each process locks the blocks
-//! from which it takes ports, until it exits.
+//! A port without a listener is not necessarily unused: it may belong to another fleet whose node is briefly down. So
+//! each process first locks a block of ports, takes ports only from its own blocks, and holds the locks until it
+//! exits.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -12,11 +13,12 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 
-/// Below the kernel's ephemeral port range, so that a killed process finds its port still free when it restarts.
+/// This range is below the kernel's ephemeral ports. An outgoing connection therefore cannot take the port of a killed
+/// process before that process restarts.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 48;
 
-/// This process's blocks: their locks, and their ports that have not been allocated yet.
+/// The locks on this process's blocks, and the ports in those blocks that have not been allocated yet.
 static OWN: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), left: Vec::new() });
 
 struct ReservedPorts {
@@ -49,8 +51,8 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
     }
 }
 
-/// Locks a block; `None` if another process has it. The lock is an abstract socket address: like a port, it is shared
-/// by every process in the network namespace, whatever its user or `TMPDIR`.
+/// Locks a block, or returns `None` if another process has locked it. The lock is a bound abstract Unix socket. Like a
+/// port, such a socket is visible to every process in the network namespace, regardless of user or `TMPDIR`.
 fn lock(first: u16) -> Result<Option<UnixDatagram>> {
     let address = SocketAddr::from_abstract_name(format!("reeve-ports-{first}"))?;
     match UnixDatagram::bind_addr(&address) {

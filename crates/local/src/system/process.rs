@@ -1,4 +1,4 @@
-//! A child process with its command and log file, which can be stopped, paused and restarted.
+//! A child process that can be stopped, paused and restarted. Its output goes to a log file.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -17,11 +17,11 @@ use crate::poll;
 
 /// How long a process may take to exit after SIGTERM before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// From util-linux. It replaces itself with the program, so the process id stays the same.
+/// The util-linux tool that starts a program in a new session. It execs the program, so the process id stays the same.
 const SETSID: &str = "setsid";
 const LOG_LINES_SHOWN: usize = 12;
 
-/// A named program with its arguments, which can be restarted.
+/// A named child process. It keeps its program and arguments, so that it can be restarted.
 pub(crate) struct Process {
     name: String,
     program: PathBuf,
@@ -35,7 +35,7 @@ pub(crate) struct Process {
 #[derive(Default)]
 struct State {
     child: Option<Child>,
-    /// Whether it should be running. If so, a supervisor restarts it when it dies.
+    /// Whether the process should be running. If so, a supervisor restarts the process when it dies.
     is_wanted: bool,
     ended: Option<ExitStatus>,
 }
@@ -59,7 +59,7 @@ impl Process {
         }
     }
 
-    /// Sets variables that it is started with, in addition to the inherited ones.
+    /// Sets environment variables for the process, in addition to the inherited ones.
     pub(crate) fn with_env(mut self, env: Vec<(String, String)>) -> Process {
         self.env = Mutex::new(env);
         self
@@ -72,7 +72,8 @@ impl Process {
         env.push((key.to_owned(), value.to_owned()));
     }
 
-    /// Starts it in a session of its own, so that a Ctrl-C at the terminal reaches only the fleet's owner.
+    /// Starts the process in its own session, so that a Ctrl-C at the terminal reaches only the process that owns the
+    /// fleet.
     pub(crate) fn start(&self) -> Result<()> {
         self.start_in(&mut self.state.lock())
     }
@@ -81,8 +82,9 @@ impl Process {
         state.poll_exit();
         ensure!(state.child.is_none(), "{} is already running", self.name);
         // A separate session also gives each process a fair share of the CPU. Linux's autogroups divide the CPU equally
-        // among sessions, and every PostgreSQL process has its own. In one shared session, all nodes and agents
-        // together would get only as much as one backend, and would fail to renew their leases.
+        // among sessions, and every PostgreSQL process has its own session. If all nodes and agents shared one
+        // session, together they would get only as much CPU as one backend. They would then fail to renew their
+        // leases.
         let mut setsid = Command::new(SETSID);
         setsid.arg(&self.program);
         ensure!(self.program.is_file(), "{} is missing", self.program.display());
@@ -133,7 +135,7 @@ impl Process {
         Ok(())
     }
 
-    /// Restarts it if it should be running but is not.
+    /// Restarts the process if it should be running but is not. Returns whether it was restarted.
     pub(crate) fn revive(&self) -> Result<bool> {
         let mut state = self.state.lock();
         state.poll_exit();
@@ -144,7 +146,7 @@ impl Process {
         Ok(is_missed)
     }
 
-    /// Starts it unless it runs.
+    /// Starts the process unless it is already running.
     pub(crate) fn ensure_started(&self) -> Result<()> {
         self.state.lock().is_wanted = true;
         self.revive().map(drop)
@@ -175,7 +177,8 @@ impl Process {
         Ok(())
     }
 
-    /// Stops it with SIGTERM, and with SIGKILL after a timeout. It is not restarted automatically.
+    /// Stops the process with SIGTERM, and sends SIGKILL if it does not exit in time. The process is not restarted
+    /// automatically.
     pub(crate) async fn stop(&self) -> Result<()> {
         self.stop_within(STOP_TIMEOUT).await
     }
@@ -219,8 +222,8 @@ impl Process {
         &self.log
     }
 
-    /// The last lines of its log. If a panic message comes before those lines, it is shown first, because a backtrace
-    /// or a verbose log would push it out of view.
+    /// The last lines of the process's log. A backtrace or verbose logging can push a panic message out of those
+    /// lines. In that case, the panic message is added in front.
     pub(crate) fn tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

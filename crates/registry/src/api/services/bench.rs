@@ -1,4 +1,4 @@
-//! BenchService: an empty call, which measures the overhead that every other call has too.
+//! BenchService: an empty call, used to measure the overhead that all calls share.
 
 use std::sync::Arc;
 

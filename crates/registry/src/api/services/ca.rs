@@ -51,8 +51,8 @@ impl CaService for CaHandler {
             let (issuing, roots) = (&state.cluster.issuing_chain_pem, &state.cluster.root_ca_pem);
             bundle::is_current(&wire.certificate_chain_pem, &wire.trusted_roots_pem, issuing, roots)
         };
-        // The caller's certificate may be newer than this node's State, so catch up if the certificate does not match
-        // the State's CA.
+        // If the caller's certificate does not match the CA in this node's State, the State may be stale. In that
+        // case, catch up with the leader first.
         let state = self.ctx.state_with(&call, is_current).await?;
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         let renew = !is_current(&state);
@@ -171,7 +171,8 @@ fn check_revertible(state: &State) -> Result<(), Status> {
         return Ok(());
     };
     let chain = bundle::certificates(&rotation.other.issuing_chain_pem);
-    // If the root's key is stored, an expired issuing CA is renewed at once, so only the root's expiry matters.
+    // If the registry holds the root's key, it renews an expired issuing CA at once, so check the root's expiry.
+    // Otherwise check the issuing CA's expiry.
     let limit = chain.get(usize::from(rotation.other.root_key.is_some()));
     match limit.is_some_and(|certificate| certificate.not_after > SystemTime::now()) {
         true => Ok(()),

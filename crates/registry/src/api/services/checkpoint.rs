@@ -45,7 +45,7 @@ impl CheckpointService for CheckpointHandler {
     ) -> Result<Response<v1::GetSignedCheckpointResponse>, Status> {
         let (call, _) = self.ctx.admit(request)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        // A checkpoint names every tenant, so none may be hidden from the caller.
+        // A checkpoint lists every tenant, so refuse the call if a policy hides any tenant from the caller.
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         if let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) {
             return Err(Denied::hidden_by(&policy).into());
@@ -134,8 +134,8 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         Lock::NotLocked => v1::ObjectLockStatus::NotLocked,
         Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
     };
-    // While a request for a new checkpoint is pending, do not report that an earlier one is missing from the store.
-    // The waiting caller would take that error to mean that its request failed.
+    // While a request for a new checkpoint is pending, do not report that an earlier checkpoint is missing from the
+    // store. The waiting caller would take that error to mean that its request failed.
     let loss = audit_log::presence::recent_loss(state, controllers::now(state))
         .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {

@@ -81,7 +81,7 @@ impl EncryptionService for EncryptionHandler {
     }
 }
 
-/// The fleet's encryption, without the tenants that policies hide.
+/// The fleet's encryption status. Tenants that a policy hides from the caller are left out.
 fn shown(state: &State, call: &AdmittedCall) -> Result<v1::Encryption, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut shown = convert::encryption::fleet(state);

@@ -53,7 +53,8 @@ impl ErasureService for ErasureHandler {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
-        // A dry run's State includes an audit record that the archive will never have, so use the real State.
+        // `family` reads audit records from the archive. A dry run's State includes a record that never reaches the
+        // archive, so after a dry run use the real State.
         let recorded = if wire.validate_only { &state } else { &outcome.state };
         let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
@@ -116,7 +117,8 @@ impl ErasureHandler {
     }
 }
 
-/// Finds the one tenant that `text` names. A reused slug may name several, which is an error: erasure is irreversible.
+/// Finds a tenant by id or slug. A slug that was reused may match several tenants. That case is an error, because
+/// erasing the wrong tenant cannot be undone.
 fn only_tenant(state: &State, grant: &RoleGrant<'_>, text: &str) -> Result<TenantId, Status> {
     let mut found = erase::find(state, text);
     found.extend(state.find_tenant(text).ok().map(|tenant| &tenant.id));

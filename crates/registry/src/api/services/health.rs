@@ -1,4 +1,5 @@
-//! grpc.health.v1, for load balancers. Resolving stays healthy without a quorum; writing does not.
+//! Reports grpc.health.v1 statuses to load balancers. Without a quorum, ResolverService is still reported as serving.
+//! TenantService needs a quorum to write, so it is then reported as not serving.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::tenant::TenantHandler;
 use reeve_consensus::Consensus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this long without contact with a quorum, writes are reported as not serving.
+/// When this node has had no contact with a quorum for this long, TenantService is reported as not serving.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Reports health for as long as consensus runs.

@@ -9,11 +9,11 @@ use reeve_domain::{Stamp, State, TenantId};
 
 use crate::archive::{Archive, ArchiveError};
 
-/// Records read at once.
+/// The number of records fetched by each read of the archive.
 const CHUNK: u64 = 512;
-/// The most records of one tenant that a call reads.
+/// The maximum number of records that a call reads for one tenant.
 const RECORDS_MAX: u64 = 200_000;
-/// If the fleet has had more tenants than this, only those that the State marks as copies are traced.
+/// If the fleet has had more tenants than this, origins are looked up only for tenants that the State marks as copies.
 const TENANTS_MAX: usize = 50_000;
 
 /// Where each tenant came from, according to the first record of each audit chain.
@@ -28,7 +28,7 @@ pub(super) struct Origins {
 }
 
 impl Origins {
-    /// Adds to a tenant's access log the clones that were made of it since `since`.
+    /// Adds an entry to a tenant's access log for each clone that was made of the tenant at or after `since`.
     pub(super) fn add_clonings(&self, tenant: &TenantId, since: Stamp, access: &mut AccessLog) {
         let records = self.clonings.get(tenant).into_iter().flatten();
         records.filter(|record| record.stamp >= since).for_each(|record| access.add(record));
@@ -68,7 +68,8 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
     Ok(origins)
 }
 
-/// Returns who had access to a tenant since `since`. Adds the exports and streams of that period to `family`.
+/// Returns the log of access to a tenant from the time `since` onwards. Also adds the exports and streams of that
+/// period to `family`.
 pub(super) fn read(
     archive: &Archive,
     state: &State,
@@ -96,7 +97,8 @@ pub(super) fn read(
     Ok(log)
 }
 
-/// Reads a tenant's chain backwards until `since`. Returns why it stopped earlier, if it did.
+/// Reads a tenant's audit chain from the newest record back to the time `since`. If the scan stops early, returns the
+/// reason.
 fn scan(
     archive: &Archive,
     state: &State,

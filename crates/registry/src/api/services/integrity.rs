@@ -1,4 +1,4 @@
-//! IntegrityService: checks for damage. Every call runs on the leader, which holds the agents' reports.
+//! IntegrityService: checks databases for corruption. Every call runs on the leader, which holds the agents' reports.
 
 use reeve_convert::{BadField, integrity as convert, time};
 use reeve_domain::cluster::version;
@@ -39,7 +39,8 @@ impl IntegrityService for IntegrityHandler {
         let mut results = Vec::new();
         for tenant in databases {
             for member in group.servers(&state) {
-                // Read the request before the report, so that a check that completes meanwhile is not missed.
+                // Ask whether a check is requested before reading the report. In the opposite order, a check that
+                // finishes between the two reads would show up neither as pending nor in the report.
                 let is_requested = tracker.is_requested(&member.name, name_of(tenant));
                 results.push(tracker.with_reports(|reports| {
                     let report = reports.of(&member.name, wall());
@@ -121,7 +122,8 @@ impl IntegrityService for IntegrityHandler {
 }
 
 impl IntegrityHandler {
-    /// Authorizes the caller's role. Returns the current State on the leader, and `None` where the call must be forwarded.
+    /// Authorizes the caller's role. Returns the current State if this node is the leader. Otherwise returns `None`,
+    /// and the call must be forwarded.
     async fn state_if_leader(&self, call: &AdmittedCall) -> Result<Option<StateView>, Status> {
         let state = self.ctx.read(call, ReadConsistency::Linearizable).await?.state;
         policy::authorize_role(&state, &call.caller, call.action())?;
@@ -130,8 +132,8 @@ impl IntegrityHandler {
     }
 }
 
-/// The databases that a request names and its caller may see. A `None` entry stands for the rest of the server's data:
-/// shared catalogs, templates, and databases that a restore replaced.
+/// Returns the requested databases that the caller may see, and their group. A `None` entry means the rest of the
+/// server's data: shared catalogs, templates, and databases that a restore replaced.
 fn select<'a>(
     state: &'a State,
     call: &AdmittedCall,
@@ -141,13 +143,13 @@ fn select<'a>(
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let find = |name| state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal));
     match parse::name_or_none("group", group)? {
-        None if tenant.is_empty() => Err(BadField::new("tenant", "or a group is required").into()),
+        None if tenant.is_empty() => Err(BadField::new("tenant", "is required without a group").into()),
         None => {
             lookup::check_short_text("tenant", tenant)?;
             let tenant = lookup::tenant(state, &grant, "tenant", tenant)?;
             Ok((find(&tenant.placement.group)?, vec![Some(tenant)]))
         }
-        Some(_) if !tenant.is_empty() => Err(BadField::new("tenant", "cannot be named with a group").into()),
+        Some(_) if !tenant.is_empty() => Err(BadField::new("tenant", "cannot be given with a group").into()),
         Some(name) => {
             let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let placed = state.placed.get(&name).into_iter().flatten();
@@ -155,8 +157,8 @@ fn select<'a>(
             let (seen, hidden): (Vec<&Tenant>, Vec<_>) =
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
-            // Include the rest of the server's data only if no tenant is hidden. The result of that check may name the
-            // replaced database of any tenant.
+            // Include the rest of the server's data only if the caller may see every tenant in the group. That data
+            // includes the databases that restores replaced, so its check result could name any of those tenants.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }
@@ -167,7 +169,7 @@ fn name_of(tenant: Option<&Tenant>) -> &str {
     tenant.map_or(SERVER, |tenant| tenant.id.as_str())
 }
 
-/// Refuses the call until all nodes are upgraded, because an older leader would not know it.
+/// Refuses the call until all nodes are upgraded, because an older leader would not know this RPC.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     if state.cluster.version >= version::RELEASE_0_3 {
         return Ok(());

@@ -33,14 +33,16 @@ use crate::policy::{self, Intent};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(3_600);
 const STATEMENT_BYTES_MAX: usize = 32 << 10;
-/// The most characters of a statement in its audit record.
+/// An audit record shows at most this many characters of a statement.
 const STATEMENT_CHARS_SHOWN: usize = 500;
-/// The time reserved before the deadline, to release a login that is not ready and to respond.
+/// A call stops waiting this long before its deadline. That leaves time to release a login that is not ready, and to
+/// respond.
 const MARGIN: Duration = Duration::from_secs(1);
 const SYNC_WAIT: Duration = Duration::from_secs(2);
-/// The pause between checks while waiting. Each change wakes every waiting call, and there can be thousands a second.
+/// The minimum pause between two checks of the State by a waiting call. Without the pause, every change of the State
+/// would wake every waiting call, and there can be thousands of changes a second.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
-/// The SCRAM iteration count. Some drivers accept no fewer.
+/// The SCRAM iteration count. Some drivers refuse a lower count.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
 
 pub(crate) struct LoginHandler {
@@ -227,7 +229,8 @@ impl LoginHandler {
         agent: &Name,
         known: u64,
     ) -> Result<v1::SyncLoginsResponse, Status> {
-        // Read linearizably: with an older State, the agent would enable a login that was revoked.
+        // Read linearizably. A stale State could still list a revoked login, and the agent would then enable that
+        // login.
         drop(self.ctx.read(call, ReadConsistency::Linearizable).await?);
         let until = (Instant::now() + SYNC_WAIT).min(call.deadline - MARGIN);
         let changed = self.wait_until(|state| version(&listed(state, agent)) != known);
@@ -279,13 +282,13 @@ fn listed<'a>(state: &'a State, agent: &Name) -> Vec<(&'a Login, u32)> {
     logins.filter_map(|login| Some((login, limit(login)?))).collect()
 }
 
-/// A hash of the logins' ids, statuses and limits, which are all that can change. It is never 0.
+/// A hash of the logins' ids, statuses and limits. Nothing else in the list can change. The hash is never 0.
 fn version(logins: &[(&Login, u32)]) -> u64 {
     let parts: Vec<_> = logins.iter().map(|(login, limit)| (&login.id, &login.status, limit)).collect();
     u64::from_be_bytes(digest::of(&parts).first_chunk().copied().unwrap_or_default()) | 1
 }
 
-/// A new login and where to use it, or why it cannot be used.
+/// Returns a new login and the endpoint to connect to. If the login cannot be used, the error gives the reason.
 fn usable(
     state: &State,
     tenant: &TenantId,
@@ -308,10 +311,10 @@ fn usable(
         }
         Some((_, database_login::Status::Disabled(why))) => why.as_str(),
         Some((_, database_login::Status::Pending)) => {
-            "the tenant's primary has not set it up in time, perhaps because a migration is running; \
+            "the tenant's primary did not create the login in time, perhaps because a migration is running; \
              see `reeve tenant status`"
         }
-        None => "it ended before it was ready; ask for a longer duration",
+        None => "the login ended before it was ready; ask for a longer duration",
     };
     Err(Refusal::WrongState {
         tenant: tenant.slug.to_string(),
@@ -351,9 +354,11 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
         .map_err(|_| BadField::new("login", "must be an id such as l_0123456789ab from `reeve db-login ls`"))
 }
 
-/// Builds the audit record's reason from the caller's reason and the statement. Only the statement's keywords are kept:
-/// the audit log cannot be erased, and any other word may be personal data, because the registry cannot tell an
-/// identifier from a value. PostgreSQL's own record of the statement has the identifiers.
+/// Builds the audit record's reason from the caller's reason and the SQL statement.
+///
+/// Only the statement's keywords are kept. The registry cannot distinguish an identifier from a value, so any other
+/// word may be personal data, and the audit log cannot be erased. PostgreSQL's own record of the statement has the
+/// identifiers.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {
@@ -392,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_audited_reason_has_no_constants() {
+    fn the_audited_reason_masks_identifiers_and_literals() {
         let audited = |reason: &str, statement: &str| audited_reason(reason.to_owned(), statement).ok();
         let statement = "SELECT * FROM patient WHERE name IN ('An', \"Lan\")";
         let shape = "query: SELECT * FROM ? WHERE name IN (?, ?)";

@@ -25,7 +25,7 @@ use crate::api::request::{lookup, parse};
 use crate::api::status;
 use crate::policy::{self, Intent, RoleGrant};
 
-/// The most tenants, the most groups and the most regions that one request may name.
+/// The maximum length of each list in a request: tenants, groups and regions.
 const NAMED_MAX: usize = 1_000;
 
 pub(crate) struct MaintenanceHandler {
@@ -156,7 +156,7 @@ impl MaintenanceHandler {
         self.detailed(call, &answered.state, id).await
     }
 
-    /// A run with its tenants, and the progress of those that are running.
+    /// Returns a run with its tenants, including the progress of each tenant whose maintenance is running.
     async fn detailed(
         &self,
         call: &AdmittedCall,
@@ -176,7 +176,7 @@ impl MaintenanceHandler {
     }
 }
 
-/// What an open operation is doing.
+/// Describes an open operation's current activity.
 fn activity(operation: v1::Operation) -> String {
     use v1::operation::State as Stage;
     match (operation.state(), operation.progress) {
@@ -242,7 +242,8 @@ impl Filters {
     }
 }
 
-/// The tenants that a request names, or else those that match its filters and that the caller may see.
+/// Returns the tenants that a request names. If the request names no tenant, returns the tenants that match its
+/// filters and are visible to the caller.
 fn select(
     state: &State,
     call: &AdmittedCall,
@@ -263,7 +264,7 @@ fn select(
     match (named.is_empty(), wire.all || !filters.is_empty()) {
         (false, false) => return Ok(named.into_iter().collect()),
         (false, true) => return bad("cannot be combined with a filter or with all"),
-        (true, false) => return bad("name some, or give a filter, or choose all"),
+        (true, false) => return bad("name the tenants, give a filter, or choose all"),
         (true, true) => {}
     }
     filters.check_names(state).map_err(|refusal| reeve_convert::refusal(&refusal))?;
@@ -273,7 +274,7 @@ fn select(
     let tenants: Vec<TenantId> = tenants.map(|one| one.id.clone()).collect();
     match tenants.len() {
         count if count > TENANTS_MAX => bad(&format!(
-            "{count} match, and a run takes at most {TENANTS_MAX}; start a run for each region or group"
+            "{count} tenants match, but a run takes at most {TENANTS_MAX}; start a run for each region or group"
         )),
         _ => Ok(tenants),
     }
@@ -283,7 +284,7 @@ fn parse_id(text: &str) -> Result<MaintenanceId, BadField> {
     MaintenanceId::parse(text).map_err(|_| BadField::new("maintenance", "must be mt_ and 12 hex digits"))
 }
 
-/// Finds a run. One that the caller may not see is reported as not found.
+/// Finds a run. A run that the caller may not see is reported as not found.
 fn find<'a>(state: &'a State, call: &AdmittedCall, id: &MaintenanceId) -> Result<&'a Run, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let run = maintenance::get(state, id).ok();

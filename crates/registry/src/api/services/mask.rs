@@ -1,4 +1,4 @@
-//! MaskService: masked copies and exports, drafts of their rules, and the expiry of copies.
+//! MaskService: creates masked copies and exports, drafts masking rules, and sets when a copy expires.
 
 use std::ops::RangeInclusive;
 
@@ -19,7 +19,8 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::{generate, status};
 use crate::policy;
 
-/// The allowed key length. A short key could be brute-forced from a masked copy, which would reverse the hashes.
+/// The allowed length of a masking key. An attacker who has a masked copy could brute-force a short key, and then use
+/// the key to recover the hashed values.
 const KEY_BYTES: RangeInclusive<usize> = 16..=1_024;
 
 #[tonic::async_trait]

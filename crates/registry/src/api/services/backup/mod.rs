@@ -330,8 +330,9 @@ impl BackupService for BackupHandler {
         lookup::check_short_text("tenant", &wire.tenant)?;
         let permit = self.fleet_permit(&call)?;
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
-        // Look for an existing tenant too, because a retry finds the tenant already undeleted and must get its stored
-        // response. The state machine refuses any other request for an existing tenant.
+        // Search the existing tenants too. When a request is retried, the first attempt may already have undeleted
+        // the tenant, and the retry must get the stored response. The state machine refuses any other request to
+        // undelete an existing tenant.
         let found = deleted::find(&state, &wire.tenant).or_else(|| find(&state, &wire.tenant));
         let missing =
             || status::no_tenant(&format!("{} that was deleted and still has a backup", wire.tenant));
@@ -487,7 +488,7 @@ impl BackupHandler {
         Ok(policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?)
     }
 
-    /// The tenant, existing or deleted, that an id or a slug names.
+    /// Finds an existing or deleted tenant by id or slug, if the caller may see that tenant.
     pub(super) async fn known_tenant(&self, call: &AdmittedCall, text: &str) -> Result<TenantId, Status> {
         lookup::check_short_text("tenant", text)?;
         let state = self.ctx.state_with(call, |state| state.find_tenant(text).is_ok()).await?;

@@ -1,4 +1,5 @@
-//! Starts and plans a tenant's move, and serves the agent that replicates the tenant's changes during an online move.
+//! Starts and plans a tenant's move. Also handles calls from the agent that replicates the tenant's changes during an
+//! online move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +25,8 @@ use crate::api::services::tenant::operation_of;
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// The time limit for fetching all sizes, which a follower requests one by one. Sizes that are not fetched in time are
-/// estimated from backups.
+/// The time limit for fetching the sizes of all databases in a group. A follower asks the leader for each size
+/// separately. Sizes that are not fetched in time are estimated from backups.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn start(
@@ -71,7 +72,7 @@ pub(super) async fn start(
     }
     if wire.plan && operation.step(Goal::PlanMove).is_some() {
         (order.operation, order.to) = (new_operation(), Some(to.clone()));
-        // Propose without the request id, so that the id stays usable for the move itself.
+        // Propose the planning operation without the request id, so that the caller can still use that id for the move.
         let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));
         let (id, _) = operation_of(&ctx.propose(call, permit, command).await?)?;
         response.plan_operation = id.to_string();
@@ -83,7 +84,7 @@ async fn size(ctx: &HandlerContext, tenant: &TenantId) -> Option<u64> {
     ctx.node.database_stats.read(tenant).await?.size_bytes
 }
 
-/// The sizes of a group's databases, as far as they have been measured.
+/// The sizes of a group's databases. Databases that have not been measured are left out.
 pub(super) async fn sizes(ctx: &HandlerContext, state: &State, group: &Name) -> BTreeMap<TenantId, u64> {
     let tenants: Vec<TenantId> = state.placed.get(group).into_iter().flatten().cloned().collect();
     let (mut found, deadline) = (BTreeMap::new(), Instant::now() + SIZES_TIMEOUT);
@@ -107,8 +108,8 @@ pub(crate) async fn sync(
         return Err(error::status(Reason::PermissionDenied, "only an agent makes this call", &[]));
     };
     let order = convert::online::hold_from_wire(agent, wire)?;
-    // Read linearizably: an older State may show that the tenant's writes are still held for the switch, although the
-    // hold has ended.
+    // Read linearizably. A stale State could show the tenant's writes as still paused for the switch to the new
+    // group, although they have resumed.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;

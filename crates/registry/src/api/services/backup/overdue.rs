@@ -13,7 +13,8 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
 use crate::{controllers, policy};
 
-/// Runs on a blocking thread, because in a healthy fleet it scans every tenant without filling a page.
+/// Returns a page of the tenants whose backup is overdue. In a healthy fleet the page never fills, so the search scans
+/// every tenant. The search therefore runs on a blocking thread.
 pub(super) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,

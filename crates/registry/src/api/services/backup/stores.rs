@@ -1,4 +1,5 @@
-//! Gives agents the stores to test and to copy, records their reports, and shows a check's results.
+//! Sends agents their orders to test or copy backup stores, and records the agents' reports. Also returns the results
+//! of a store's test, which the API calls a check.
 
 use reeve_convert::{self as convert, BadField, backup_store};
 use reeve_domain::backup::store::check::Check;
@@ -56,9 +57,9 @@ pub(crate) async fn sync(
     let checks = checks.collect::<Result<Vec<_>, _>>()?;
     let copies = wire.copies.iter().map(|report| backup_store::copy_report_from_wire(&agent, report));
     let copies = copies.collect::<Result<Vec<_>, _>>()?;
-    // Read linearizably. Each member writes a marker object to the store under test, and removes it once the check is
-    // no longer listed. An older State might not list the check, and the marker would be gone before the other members
-    // have read it.
+    // Read linearizably. Each member's agent writes a marker object to the store under test. The agent removes its
+    // marker once this call's response no longer lists the check. A stale State might lack the check, and the agent
+    // would then remove the marker before the other members have read it.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let checks = checks.into_iter().filter(|r| state.store_checks.values().any(|c| c.id == r.check));

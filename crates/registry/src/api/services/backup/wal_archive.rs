@@ -1,4 +1,5 @@
-//! Tells a primary where to archive its WAL, records its reports, and opens an archive for a restore.
+//! Sends a primary's agent the location of its WAL archive, and records the agent's reports. Also gives an agent
+//! access to an archive for a restore.
 
 use reeve_convert::wal_archive as convert;
 use reeve_domain::backup::restore::{Restore, Source};
@@ -27,7 +28,8 @@ pub(crate) async fn sync(
 ) -> Result<v1::SyncWalArchiveResponse, Status> {
     let agent = call.caller.agent().ok_or_else(|| denied("only an agent makes this call"))?;
     let news = convert::news_from_wire(wire)?;
-    // Read linearizably: an older State may lack the store, and the agent would then discard WAL.
+    // Read linearizably. A stale State may lack the backup store. The response would then name no archive, and the
+    // agent would discard WAL.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     let group = state.group_of_agent(&agent).filter(|group| state.is_primary(group, &agent));

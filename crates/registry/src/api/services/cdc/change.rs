@@ -70,7 +70,7 @@ pub(crate) async fn create(
     Ok(v1::CreateStreamResponse {
         signing_secret: secrets
             .transpose()?
-            // A retry must not get a secret from a later rotation.
+            // If the secret was rotated after the stream was created, a retry of this call must not get the new secret.
             .filter(|secrets| secrets.made_by.is_none())
             .map(|secrets| secrets.signing_secret)
             .unwrap_or_default(),
@@ -78,7 +78,7 @@ pub(crate) async fn create(
     })
 }
 
-/// Serves PauseStream and the three other calls whose requests have the same fields.
+/// Handles PauseStream, ResumeStream, ResnapshotStream and DeleteStream, whose requests all have the same fields.
 pub(crate) async fn manage(
     ctx: &HandlerContext,
     call: &AdmittedCall,

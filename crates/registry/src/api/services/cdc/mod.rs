@@ -1,4 +1,4 @@
-//! CdcService: change streams. The leader answers, since only it has the agents' reports.
+//! CdcService: manages change streams. The leader handles the calls, because no other node has the agents' reports.
 
 pub(crate) mod change;
 mod orders;
@@ -125,7 +125,7 @@ fn stream_id(field: &str, text: &str) -> Result<StreamId, BadField> {
         .map_err(|_| BadField::new(field, "must be an id such as cdc_0123456789ab from `reeve cdc ls`"))
 }
 
-/// The error for an unknown stream, and for one that the caller may not see.
+/// The error for a stream that does not exist, or that the caller may not see.
 fn not_found(id: &StreamId) -> Status {
     convert::refusal(&Refusal::StreamNotFound(id.to_string()))
 }

@@ -1,4 +1,4 @@
-//! Builds the orders for a primary's streams, within the size of one message.
+//! Builds the orders that a primary's agent needs to run its change streams. All orders must fit in one message.
 
 use prost::Message;
 use reeve_domain::group::Group;
@@ -16,8 +16,8 @@ use super::rules;
 use super::secrets::Secrets;
 use crate::authority::Authority;
 
-/// Once a response has this size, no more streams' rules are added to it. The agent gets the remaining rules in later
-/// responses.
+/// Once a response reaches this size, the rules of the remaining streams are left out. The agent gets those rules in
+/// later responses.
 const RULES_BYTES_MAX: usize = 2 << 20;
 /// The maximum size of all orders. It leaves space in the message for the allowed hosts.
 const ORDERS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (128 << 10);
@@ -46,7 +46,8 @@ pub(super) fn of_group(
         if can_omit && reports.iter().any(is_known) {
             continue;
         }
-        // Always send the rules of a release 0.2 stream: its agents cannot get them later, and they always fit.
+        // A stream that uses only the features of release 0.2 may be run by a 0.2 agent, which cannot get the rules
+        // in a later response. Always send the rules of such a stream. They always fit in the message.
         let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
         let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);
@@ -91,7 +92,7 @@ fn without_rules(authority: &Authority, view: &View<'_>, now: Stamp) -> Result<v
 
 /// Roughly how many bytes `add_rules` adds to an order.
 fn rules_bytes(view: &View<'_>) -> usize {
-    // Each name also has a tag and a length.
+    // Protobuf adds a tag byte and a length byte to each table name.
     let size = |tables: &[String], mask: Option<&[u8]>| cdc::rules_bytes(tables, mask) + 2 * tables.len();
     let edits = &view.definition.edits;
     let specs = edits.proposal.iter().map(|proposal| &proposal.spec);
@@ -132,13 +133,14 @@ fn last(authority: &Authority, id: &StreamId, ended: &Ended, now: Stamp) -> Resu
     })
 }
 
-/// Rules that let no column through. An agent that was just downgraded knows neither `rules_omitted` nor `end_reason`,
-/// and would treat an order without rules as an order to send all rows, unmasked.
+/// Masking rules that allow no column to be sent. They are a safeguard for an agent that was just downgraded. Such an
+/// agent knows neither `rules_omitted` nor `end_reason`, so it would treat an order without rules as an order to send
+/// all rows, unmasked.
 fn no_rows() -> Option<v1::MaskRules> {
     Some(v1::MaskRules::default())
 }
 
-/// The fields that say how to reach the sink.
+/// Builds an order in which only the sink's URL, credentials and signing secrets are set.
 fn to_sink(secrets: Secrets, overlap_end: Option<Stamp>, now: Stamp) -> Result<v1::StreamOrder, Status> {
     Ok(v1::StreamOrder {
         credentials: Some(secrets.credentials()?).filter(|stored| stored.encoded_len() > 0),

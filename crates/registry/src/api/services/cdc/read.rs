@@ -1,4 +1,4 @@
-//! Shows streams, with what their agents last reported.
+//! Returns change streams, each with the status that its agent last reported.
 
 use reeve_convert::time;
 use reeve_domain::State;
@@ -18,7 +18,7 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::controllers;
 use crate::policy::{self, RoleGrant};
 
-/// The most table names listed for each stream.
+/// The maximum number of table names that a listing shows for each stream.
 const LISTED_TABLES_MAX: usize = 200;
 
 pub(crate) async fn get(
@@ -78,7 +78,7 @@ pub(super) fn may_see(state: &State, grant: &RoleGrant<'_>, id: &StreamId) -> bo
     }
 }
 
-/// A stream, or the remaining record of one that was recently refused.
+/// Finds a stream by id. If the stream was recently refused and no longer exists, returns the record of the refusal.
 pub(super) fn one(ctx: &HandlerContext, state: &State, id: &StreamId) -> Option<v1::Stream> {
     let found = all(ctx, state).into_iter().find(|(known, _)| known == id);
     let of_tenant = state.cdc.streams.get(id).map(|stream| &stream.definition);
@@ -147,7 +147,8 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
     }
 }
 
-/// A channel's stream, with the worst state and the greatest lag of its members. The lag is unknown if any member's is.
+/// Builds a channel's stream from `members`, the streams of the channel's tenants. The result has their worst state
+/// and their greatest lag. If one member's lag is unknown, the channel's lag is unknown too.
 fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_>)]) -> v1::Stream {
     let ordered = members.iter().filter(|(view, _)| view.is_ordered());
     let measured: Option<Vec<_>> = ordered.map(|(_, status)| status.with_lag()).collect();

@@ -10,7 +10,7 @@ use reeve_domain::values::Name;
 use crate::api::context::HandlerContext;
 
 pub(super) fn amend<'a>(ctx: &HandlerContext, view: &View<'_>, mut status: Status<'a>) -> Status<'a> {
-    // A stream that awaits a restart needs no warning, because that restart includes the standbys.
+    // A stream that is waiting for PostgreSQL to restart needs no warning, because the standbys will restart too.
     if view.group.members.len() == 1 || !view.is_ordered() || status.phase == Phase::AwaitingRestart {
         return status;
     }

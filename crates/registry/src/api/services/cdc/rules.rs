@@ -13,7 +13,7 @@ use crate::api::status;
 /// The size limit of stored rules until all nodes are upgraded from release 0.2.
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 
-/// Returns the names sorted, as "schema.table". A refusal names the position of the first bad one.
+/// Parses table names, and returns them sorted, as "schema.table". An error gives the index of the first invalid name.
 pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadField> {
     let parse = |field: String, names: &[String]| {
         command::parse_tables(names).map_err(|refusal| match refusal {
@@ -50,7 +50,7 @@ pub(super) fn encode(
     if cdc::rules_bytes(tables, encoded.as_deref()) > RULES_BYTES_MAX {
         let kib = RULES_BYTES_MAX >> 10;
         let why = format!(
-            "may have at most {kib} KiB, with the tables' names; stream fewer tables, or use several streams"
+            "may be at most {kib} KiB, including table names; stream fewer tables, or use several streams"
         );
         return Err(BadField::new("mask", why));
     }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rules_of_tables_that_are_not_named_are_dropped_only_if_they_do_not_fit() {
+    fn rules_for_unlisted_tables_are_dropped_only_above_the_size_limit() {
         for (count, cluster_version, expected) in [(3, 10, 3), (3_000, 10, 1), (3_000, 11, 3_000)] {
             let table = |number: usize| v1::MaskTable {
                 table: format!("public.table_{number}"),

@@ -16,11 +16,11 @@ use crate::api::request::sink::{self, SinkUrl};
 use crate::api::status;
 use crate::authority::Authority;
 
-/// Limits a stream's credentials, because every message to a primary carries the credentials of all that primary's
-/// streams.
+/// The size limit for one stream's credentials. It is needed because every message to a primary carries the
+/// credentials of all streams on that primary.
 const CREDENTIALS_BYTES_MAX: usize = 32 << 10;
 
-/// The fields that release 0.3 added are left out while empty.
+/// A stream's decrypted secrets. The fields that release 0.3 added are not serialized when they are empty.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Secrets {
     pub url: String,
@@ -72,7 +72,8 @@ impl Secrets {
         decoded.map_err(|error| status::internal("decoding a sink's credentials", &error))
     }
 
-    /// Validates credentials for a sink, and replaces the stored ones. Returns their kinds.
+    /// Validates a sink's credentials, and stores them in place of the old ones. Returns the kinds of credential that
+    /// are set, such as "bearer_token".
     pub(super) fn set_credentials(
         &mut self,
         wire: &v1::SinkCredentials,
@@ -81,7 +82,7 @@ impl Secrets {
         let valid = sink::credentials("credentials", wire, url)?;
         if valid.encoded_len() > CREDENTIALS_BYTES_MAX {
             let kib = CREDENTIALS_BYTES_MAX >> 10;
-            let why = format!("may have at most {kib} KiB together; give only the CA that the sink uses");
+            let why = format!("may be at most {kib} KiB in total; give only the CA that the sink uses");
             return Err(BadField::new("credentials", why));
         }
         self.credentials = valid.encode_to_vec();
@@ -95,7 +96,8 @@ impl Secrets {
         Ok(present.map(|(kind, _)| kind.to_owned()).collect())
     }
 
-    /// Derives a tenant's masking key. Each tenant has its own, so a consumer cannot link a person across tenants.
+    /// Derives a tenant's masking key. Each tenant has its own key, so a consumer cannot recognize the same person in
+    /// two tenants by comparing masked values.
     pub(super) fn mask_key(&self, tenant: &TenantId) -> Vec<u8> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.mask_seed);
         hmac::sign(&key, tenant.as_str().as_bytes()).as_ref().to_vec()

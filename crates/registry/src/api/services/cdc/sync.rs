@@ -1,4 +1,4 @@
-//! Records a primary's reports on its streams, and gives it the streams to run.
+//! Records the stream reports from a primary's agent, and responds with the streams that the agent should run.
 
 use reeve_convert as convert;
 use reeve_domain::group::Group;
@@ -29,7 +29,7 @@ pub(crate) async fn sync(
     }
     let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
     let agent = call.caller.agent().ok_or_else(denied)?;
-    // Read linearizably: with an older State, the agent would run a stream that was removed.
+    // Read linearizably. A stale State could still list a removed stream, and the agent would then run that stream.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     led_by(&state, &agent)?;
@@ -43,8 +43,9 @@ pub(crate) async fn sync(
         .map(|(id, report)| (id, observed(&agent, Epoch(wire.epoch), report)))
         .collect();
     let news = report::plan(&state, &agent, &observed, controllers::now(&state));
-    // Store the reports before proposing. A caller that sees the stream as accepted then also sees whether PostgreSQL
-    // must restart for it.
+    // Keep the reports in memory before proposing. The proposal marks a stream as accepted, but only the report shows
+    // whether PostgreSQL must restart for the stream. With this order, a caller that sees "accepted" also sees the
+    // report.
     {
         let mut all = ctx.node.streams.lock();
         // An agent reports every stream that it runs, so these reports replace all of its earlier ones.
@@ -64,7 +65,7 @@ pub(crate) async fn sync(
     })
 }
 
-/// The group of which the agent is the primary.
+/// Returns the agent's group, or an error if the agent is not that group's primary.
 fn led_by<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
     let group = state.group_of_agent(agent);
     let group = group.filter(|group| state.is_primary(group, agent));

@@ -37,7 +37,7 @@ struct Request<'a> {
     tables: Vec<String>,
     added: Vec<String>,
     removed: Vec<String>,
-    /// The edit's id. A retry has the same one.
+    /// The edit's id. A retry of the request has the same id.
     id: StreamId,
 }
 
@@ -91,7 +91,7 @@ impl<'a> Request<'a> {
         let ways = [!request.tables.is_empty(), amends, wire.all_tables];
         if ways.into_iter().filter(|is_used| *is_used).count() > 1 {
             let field = if wire.all_tables { "all_tables" } else { "tables" };
-            let why = "either replace the tables, or add and remove some, or stream all";
+            let why = "choose only one: replace the table list, add or remove tables, or stream all tables";
             return Err(BadField::new(field, why).into());
         }
         let mut added = request.added.iter();
@@ -198,7 +198,7 @@ impl<'a> Request<'a> {
             (true, false) => "remove_tables",
         };
         if old.is_empty() {
-            let why = "the stream sends all tables; to send only some, name each of those";
+            let why = "the stream sends all tables; to send only some, list the tables to send";
             return Err(BadField::new(field, why));
         }
         let mut tables: BTreeSet<&String> = old.iter().chain(&self.added).collect();
@@ -221,8 +221,8 @@ impl<'a> Request<'a> {
         let adds_tables = !old.tables.is_empty()
             && (tables.is_empty() || tables.iter().any(|name| old.tables.binary_search(name).is_err()));
         if adds_tables && old.mask.is_some() {
-            let why = "is required to add tables to a masked stream, which may have stored only the rules of its present \
-                       tables; give the rules of all its tables again";
+            let why = "is required to add tables to a masked stream, because rules for other tables may not have been \
+                       stored; give the rules of all its tables again";
             return Err(BadField::new("mask", why).into());
         }
         Ok(rules::encode(rules::decode(old.mask.as_deref())?.as_ref(), tables, cluster_version)?)

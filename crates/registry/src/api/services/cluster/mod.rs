@@ -30,7 +30,8 @@ pub(crate) struct ClusterHandler {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterHandler {
-    /// Answers from this node's memory by default, because operators use it when other calls fail.
+    /// By default, responds from this node's memory without asking the leader, because operators use this call when
+    /// other calls fail.
     async fn get_cluster(
         &self,
         request: Request<v1::GetClusterRequest>,
@@ -122,19 +123,20 @@ impl ClusterService for ClusterHandler {
         // Only the leader knows which nodes respond and have free space.
         if !consensus.is_leader() {
             let removed = self.ctx.at_leader(&call, &wire, |_| false).await?;
-            // Catch up, so that the next read here shows the removal. A node that was itself removed gets no more
-            // updates.
+            // Catch up with the leader, so that the next read on this node shows the removal. Skip this if the
+            // removed node is this one, because a removed node gets no more updates.
             if node.0 != consensus.node_id() {
                 self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             }
             return Ok(Response::new(removed));
         }
-        // Hold the permit until the response, to serialize removals: two that are each safe may not be safe together.
+        // Hold the removal permit until this call returns, so that removals run one at a time. Two removals that are
+        // each safe may be unsafe together.
         let removal_permit = match wire.validate_only {
             true => None,
             false => Some(self.ctx.removal_permit(&call).await?),
         };
-        // A repeated request finds the node gone, and gets its original response.
+        // Skip the check if the node is already gone, so that a retry gets the original response.
         if self.ctx.state().nodes.contains_key(&node) {
             may_leave(&consensus.voters_now(), node.0, wire.force).map_err(stays)?;
         }
@@ -157,8 +159,8 @@ impl ClusterService for ClusterHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
-            // Learn the current leader first, because a later change of leader is taken as proof that the transfer
-            // succeeded.
+            // Find out first which node is the current leader. `at_leader` takes a later change of leader as proof
+            // that the transfer succeeded, so it must not start from an outdated leader.
             self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             let is_transfer_target =
                 |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
@@ -224,8 +226,8 @@ impl ClusterService for ClusterHandler {
 }
 
 impl ClusterHandler {
-    /// Removes a rejoined node's former id from the membership, as an admin would. If the other nodes still need its
-    /// vote, the id stays, and the join's response lists it.
+    /// Removes the former id of a node that has rejoined, by making the same RemoveNode call as an admin would. If the
+    /// other nodes still need that id's vote for a quorum, the id stays a member, and the JoinNode response lists it.
     async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),

@@ -71,7 +71,7 @@ fn positive(gauge: i64) -> u64 {
     u64::try_from(gauge).unwrap_or_default()
 }
 
-/// Converts a gauge's Unix time; 0 means none.
+/// Converts a gauge's Unix time to a timestamp. Returns `None` for 0, which means that the gauge is not set.
 fn second(seconds: i64) -> Option<prost_types::Timestamp> {
     (seconds > 0).then_some(prost_types::Timestamp { seconds, nanos: 0 })
 }

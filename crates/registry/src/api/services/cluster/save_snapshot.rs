@@ -20,13 +20,13 @@ use crate::archive::LIMIT_MAX;
 use crate::backup::{BackupError, BackupSource, ChunkWriter, Header, header, save};
 use crate::policy::{self, Intent, SNAPSHOT_SAVE};
 
-/// The most chunks queued for sending.
+/// The maximum number of chunks that wait to be sent.
 const QUEUE_MAX: usize = 8;
 
 type Sender = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
 pub(crate) type Stream = BoxStream<'static, Result<v1::SaveSnapshotResponse, Status>>;
 
-/// Writes the audit record, then streams the State that includes that record, followed by the archive.
+/// Writes an audit record for this call. Then streams the State, which includes that record, followed by the archive.
 pub(crate) async fn stream(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Stream, Status> {
     let permit = policy::decide(&ctx.state(), &call.caller, call.action(), None)?;
     let witness = AuditOnly {

@@ -1,4 +1,5 @@
-//! Reads the audit store, and adds missing or unreadable objects to a compliance report's audit log checks.
+//! Looks for missing or unreadable objects in the audit store, and reports them in the audit log checks of a
+//! compliance report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Looks for the last checkpoint, and for the last audit log segment of each member that hosts one of these
-    /// tenants.
+    /// Checks that the audit store holds the last checkpoint. For each group member that hosts one of `tenants`, also
+    /// checks that the store holds the member's last audit log segment.
     pub(super) async fn find(node: &NodeContext, state: &State, tenants: &[&Tenant]) -> Faults {
         let deadline = Instant::now() + TIMEOUT;
         let stores = regional::all(state).into_iter().cloned().collect();

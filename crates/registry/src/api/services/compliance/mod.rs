@@ -1,4 +1,4 @@
-//! ComplianceService: collects evidence from the leader and the audit log, and has `domain` evaluate it.
+//! ComplianceService: collects evidence from the leader and the audit log. The `domain` crate evaluates the evidence.
 
 mod live_store;
 
@@ -22,7 +22,7 @@ use crate::policy;
 
 const ACCESS_DAYS_DEFAULT: u32 = 90;
 const ACCESS_DAYS_MAX: u32 = 3_660;
-/// A page ends after the current tenant once it has taken this long, or has reached `PAGE_BYTES`.
+/// No more tenants are added to a page once building the page has taken this long, or its size exceeds `PAGE_BYTES`.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 512 << 10;
 

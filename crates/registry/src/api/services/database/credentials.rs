@@ -1,4 +1,4 @@
-//! Lists tenants' credentials with their age and holders, and starts a rotation.
+//! Lists tenants' credentials, with their age and the clients that hold them. Also starts a credential's rotation.
 
 use std::time::Duration;
 

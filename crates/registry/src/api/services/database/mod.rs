@@ -146,7 +146,8 @@ impl DatabaseHandler {
         })
     }
 
-    /// The instances that match the filter. A caller with limited scope gets only those of its own tenants.
+    /// The status of the isolation check on the primary of each group that matches the filter. A caller with limited
+    /// scope gets only the groups that host its own tenants.
     async fn audited(
         &self,
         state: &State,
@@ -207,7 +208,8 @@ fn wanted(
     })
 }
 
-/// A tenant's findings need access to that tenant. Other findings may name any tenant, so they need access to all.
+/// Whether the caller may see a finding. For a finding that belongs to a tenant, the caller needs access to that
+/// tenant. Any other finding could mention any tenant, so the caller needs access to all tenants.
 fn sees(state: &State, grant: &RoleGrant<'_>, finding: &Finding) -> bool {
     let known = finding.tenant.as_ref().and_then(|id| state.tenants.get(id));
     grant.sees_everything() || known.is_some_and(|tenant| grant.sees(state, tenant))

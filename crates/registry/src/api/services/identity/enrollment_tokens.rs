@@ -25,7 +25,8 @@ const SUBJECTS_MAX: usize = 64;
 const CLAIM_BYTES_MAX: usize = 512;
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
-/// Creates a token. The call has no request id, because the secret is not stored and so cannot be returned again.
+/// Creates a token. The secret is not stored, so a retry could not get the original response. The call therefore has
+/// no request id.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -43,7 +44,8 @@ pub(super) async fn create(
         let field = if rule.jwks.is_empty() { "oidc.issuer" } else { "oidc.jwks" };
         workload::keys(rule).await.map_err(|why| BadField::new(field, format!("cannot be used: {why}")))?;
     }
-    // A node that lags might miss the new root of a rotation that has just begun.
+    // Read linearizably. If a CA rotation has just begun, the token must pin the new root too, and a stale State
+    // would lack that root.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let root = ca::root_pem(&state);
     let other_root = state.ca.rotation.as_ref().map(|rotation| rotation.other.root_pem.as_str());
@@ -128,7 +130,7 @@ fn parse_rule(wire: v1::OidcRule) -> Result<OidcRule, BadField> {
         let field = format!("oidc.subjects[{i}]");
         convert::line(&field, subject, CLAIM_BYTES_MAX)?;
         if subject.is_empty() || subject.contains('*') {
-            return Err(BadField::new(&field, "must be a whole subject, without wildcards"));
+            return Err(BadField::new(&field, "must be a complete subject, without wildcards"));
         }
     }
     for (field, text) in [("oidc.jwks", &wire.jwks), ("oidc.ca_pem", &wire.ca_pem)] {
@@ -137,7 +139,7 @@ fn parse_rule(wire: v1::OidcRule) -> Result<OidcRule, BadField> {
         }
     }
     if !wire.jwks.is_empty() && !wire.ca_pem.is_empty() {
-        return Err(BadField::new("oidc.ca_pem", "has no use with oidc.jwks, since nothing is fetched"));
+        return Err(BadField::new("oidc.ca_pem", "is not used with oidc.jwks: no keys are fetched"));
     }
     Ok(OidcRule {
         issuer: wire.issuer,

@@ -25,7 +25,7 @@ use crate::api::request::{lookup, parse};
 use crate::api::status;
 use crate::policy::{self, Intent};
 
-/// The most tenants that a request may name.
+/// The maximum number of tenants that a request may name.
 const TENANTS_MAX: usize = 10_000;
 
 pub(crate) struct IdentityHandler {
@@ -115,7 +115,7 @@ fn new_secret(ctx: &HandlerContext, prefix: &str) -> Result<(Zeroizing<String>, 
     Ok((secret, hash))
 }
 
-/// Parses a lifetime without capping it. The state machine refuses one that is out of range.
+/// Parses a lifetime without capping it. The state machine refuses a lifetime that is out of range.
 fn ttl_ms(wire: Option<&prost_types::Duration>, default_ms: u64) -> Result<u64, BadField> {
     let ttl = parse::length("ttl", wire, Duration::from_millis(default_ms), Duration::MAX)?;
     Ok(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))

@@ -1,4 +1,4 @@
-//! Manages people's names and addresses, and lists the access that a revoked person may still have.
+//! Manages people's names and email addresses, and lists the access that a revoked person may still have.
 
 use reeve_convert::{self as convert, time};
 use reeve_domain::access::identity::profile::{self, Profile};
@@ -60,8 +60,8 @@ pub(super) async fn update(
     })
 }
 
-/// Lists the valid tokens that a revoked principal created, and the same person's other identities. None of these is
-/// revoked automatically, because applications may depend on the tokens.
+/// Lists the valid tokens that a revoked principal created, and any other identities that belong to the same person.
+/// Revoking a principal revokes neither, because applications may depend on the tokens.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
     let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);

@@ -20,7 +20,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// How long recording a session's use may take.
+/// The timeout for recording that a session was used.
 const TOUCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn list(
@@ -112,7 +112,7 @@ pub(super) async fn check(
     if let Some(own) = own.filter(|own| wire.active && own.kind == Kind::Browser) {
         let (id, now) = (session::id_of(&own.secret_hash), controllers::now(&state));
         let previous = ctx.node.sign_ins.note_use(&state, id.clone(), now);
-        // Try to record the use at most once a second, because attempts pile up without a quorum.
+        // Try to record the use at most once a second. Otherwise the attempts would pile up while there is no quorum.
         let is_new_second = previous.is_none_or(|previous| previous.0 / 1_000 != now.0 / 1_000);
         if own.touch_due() <= now && is_new_second {
             tokio::spawn(touch(ctx.clone(), call.clone(), id));

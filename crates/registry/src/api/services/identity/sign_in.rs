@@ -1,5 +1,5 @@
-//! Starts sessions, with a single-use link or with single sign-on from a terminal or a browser. Also ends sessions that
-//! the provider withdraws.
+//! Starts sessions, either with a single-use link or with single sign-on from a terminal or a browser. Also ends
+//! sessions when the identity provider sends a back-channel logout.
 
 use reeve_convert::{self as convert, time};
 use reeve_domain::access::identity::provider_session::{self, ProviderSession, Withdraw};
@@ -146,8 +146,9 @@ pub(super) async fn finish_browser(
     wire: v1::FinishBrowserSignInRequest,
 ) -> Result<v1::FinishBrowserSignInResponse, Status> {
     let flow = code_flow(ctx, &wire.token)?;
-    // Refuse an empty secret: anyone can compute the OAuth state for it, so any browser without the sign-in cookie
-    // would pass the check.
+    // The secret comes from the browser's sign-in cookie, and is empty if there is no cookie. Anyone can compute the
+    // OAuth state of an empty secret, so refuse such a secret. Otherwise any browser without the cookie could pass
+    // the check.
     if wire.token.is_empty() || flow.state() != wire.state {
         return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }
@@ -212,7 +213,8 @@ async fn provider(ctx: &HandlerContext) -> Result<Provider<'_>, Status> {
     Err(error::status(Reason::WrongState, why, &[]))
 }
 
-/// The person's principal and role. A person who is refused loses their earlier sessions too.
+/// Decides whether a person may sign in, and returns their principal and role. If the person is refused, their
+/// existing sessions are ended too.
 async fn admit(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -228,8 +230,8 @@ async fn admit(
         Ok(role) => return Ok((id, *role)),
     };
     if sso::known_principal(state, &account.person.subject).is_some() {
-        // Record the refusal under the person's id. The admission middleware records it as anonymous, so a search for
-        // the person would miss that record.
+        // Write the refusal to the audit log under the person's id. The admission middleware also records the
+        // refusal, but with an anonymous caller, so a search for the person would miss that record.
         policy::audit_refusal(&ctx.node, &id, call.caller.address, "session.sign_in", &why);
         let withdrawal = Withdraw::all(state, &id, why.clone(), account.role.is_err());
         let is_news = withdrawal.is_refused && !state.identities.refused.contains_key(&id);

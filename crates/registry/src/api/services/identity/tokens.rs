@@ -16,7 +16,8 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// Creates a token. The call has no request id, because the secret is not stored and so cannot be returned again.
+/// Creates a token. The secret is not stored, so a retry could not get the original response. The call therefore has
+/// no request id.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

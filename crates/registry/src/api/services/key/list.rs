@@ -1,4 +1,4 @@
-//! Describes the keys and the state of their last change.
+//! Builds the ListKeys response: the keys, and the progress of the latest change to the key ring.
 
 use std::time::Duration;
 
@@ -33,13 +33,14 @@ pub(super) fn of(state: &State) -> v1::ListKeysResponse {
     let unreadable = state.backup_stores.values().filter_map(|store| {
         let count = state.keys.report_of(store).map(|report| report.unreadable).filter(|count| *count > 0)?;
         Some(format!(
-            "store {} has {count} tenants' keys that are damaged or belong to another cluster",
+            "store {} has {count} tenant keys that are damaged or belong to another cluster",
             store.name
         ))
     });
     let restored = state.was_restored().then(|| {
-        "the registry was restored: WAL archives and keys created after its backup are not checked, and the \
-         provider and the recovery key may be older than those in your safe; test yours with `reeve key check FILE`"
+        "the registry was restored from a backup. WAL archives and keys created after that backup are not checked. \
+         The registry's provider and recovery key may be older than the ones in your safe; \
+         test your key file with `reeve key check FILE`"
             .to_owned()
     });
     let first_file = Provider::first_file(keys::first_id(state));

@@ -80,7 +80,7 @@ impl KeyService for KeyHandler {
             ..Edit::default()
         };
         if edit.add.is_empty() {
-            return Err(error::field("root", "must be set, unless wal or backups is"));
+            return Err(error::field("root", "is required unless wal or backups is set"));
         }
         let state = self.read(&call).await?;
         let generation = self.stage(&call, common, &state, Purpose::Rotate, edit).await?;
@@ -136,8 +136,8 @@ impl KeyService for KeyHandler {
         let former = state.keys.ring.as_ref().and_then(|ring| ring.recovery.as_ref());
         if let Some(former) = former.filter(|_| !wire.replace) {
             return Err(convert::refusal(&Refusal::Keys(format!(
-                "the cluster already has the recovery key {}; once replaced, it cannot open new backups; \
-                 to replace it, add --replace",
+                "the cluster already has the recovery key {}; add --replace to replace it, \
+                 after which the old key cannot decrypt new backups",
                 former.id
             ))));
         }
@@ -208,14 +208,15 @@ impl KeyHandler {
         Ok(state)
     }
 
-    /// Requires proof of the root key, because choosing the provider or the recovery key gives access to every backup.
+    /// Checks the caller's proof that it holds the root key. The proof is required because a caller that chooses the
+    /// provider or the recovery key gains access to every backup.
     fn check_proof(&self, state: &State, subject: &str, proof: &[u8]) -> Result<(), Status> {
         let expected = current_ring(&self.ctx, state)?.proof(subject);
         let why = "was not made with the current root key; if the keys changed a moment ago, try again";
         verify_slices_are_equal(&expected, proof).map_err(|_| error::field("proof", why))
     }
 
-    /// Returns the generation of the staged ring.
+    /// Builds the next key ring from `edit`, and proposes to stage it. Returns the generation of the staged ring.
     async fn stage(
         &self,
         call: &AdmittedCall,
@@ -237,7 +238,7 @@ impl KeyHandler {
             error => status::internal("making a key ring", &error),
         })?);
         let state = self.propose(call, common, Order::Stage { purpose, ring }).await?;
-        // A repeated request stages nothing new.
+        // A retry stages no new ring, so `generation` may be higher than any generation in the State.
         Ok(generation.min(state.keys.generation))
     }
 
@@ -249,7 +250,7 @@ impl KeyHandler {
     }
 }
 
-/// This node's keys, if they are those that State names.
+/// Returns this node's key ring, or an error if it is not the current ring in `state`.
 fn current_ring(ctx: &HandlerContext, state: &State) -> Result<Arc<KeyRing>, Status> {
     let own = ctx.node.authority.ring();
     match own.ring() == state.keys.ring && !own.kid().is_empty() {
@@ -266,8 +267,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| status::internal("working with keys", &error))
 }
 
-/// Runs `work` on a tenant's key object. Returns `Ok(None)` if the object is damaged or belongs to another cluster, and
-/// an error if a retry may succeed.
+/// Runs `work` on `object`, a tenant's encrypted key from a backup store. Returns `Ok(None)` if the object is damaged
+/// or belongs to another cluster. Returns an error only for a failure that a retry may fix.
 pub(super) fn with_object<T>(
     first_id: &str,
     object: &[u8],

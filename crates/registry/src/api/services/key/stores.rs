@@ -1,5 +1,5 @@
-//! Assigns one agent to each backup store, to write the current key ring there and re-encrypt the tenants' backup keys
-//! in that store.
+//! Assigns one agent to each backup store. That agent writes the current key ring to the store, and calls the registry
+//! to re-encrypt the tenants' backup keys that the store holds.
 
 use reeve_domain::backup::{Store, wal_archive};
 use reeve_domain::cluster::keys::{self, Order, Ring};

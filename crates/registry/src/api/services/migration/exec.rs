@@ -1,4 +1,4 @@
-//! Builds templates and starts rollouts for channels whose migrations are code.
+//! Builds templates and starts rollouts for channels whose migrations are applied by the caller's own command.
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;
@@ -19,7 +19,7 @@ use crate::policy;
 
 const JOBS_DEFAULT: u32 = 8;
 const EXTENSIONS_MAX: usize = 64;
-/// PostgreSQL's longest identifier.
+/// PostgreSQL's limit on the length of an identifier.
 const EXTENSION_BYTES_MAX: usize = 63;
 const VERSION_BYTES_MAX: usize = 128;
 
@@ -100,7 +100,7 @@ pub(super) async fn start(
     rollouts::propose(ctx, call, order, key, wire.validate_only).await
 }
 
-/// Allows only names that need no quoting, because messages include them in suggested commands.
+/// Allows only names that need no quoting in a shell, because error messages suggest commands that contain these names.
 fn check_word(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+/:@".contains(c);
     let starts_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());

@@ -28,7 +28,7 @@ use crate::{controllers, policy};
 
 const PER_INSTANCE_DEFAULT: u32 = 4;
 const SOAK_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The most regions, and the most canaries, that one request may name.
+/// The maximum length of a request's list of regions, and of its list of canary tenants.
 const NAMED_MAX: usize = 256;
 const TENANTS_SHOWN_MAX: usize = 200;
 
@@ -89,7 +89,7 @@ async fn canary(
         return Ok(Canary::Count(wire.canary_count.unwrap_or(1)));
     }
     if wire.canary_count.is_some() {
-        return Err(BadField::new("canary_count", "must be unset when the canary's tenants are named").into());
+        return Err(BadField::new("canary_count", "must be unset when canary tenants are named").into());
     }
     let has_all = |state: &State| named.iter().all(|text| state.find_tenant(text).is_ok());
     let state = ctx.state_with(call, has_all).await?;
@@ -183,7 +183,7 @@ fn marked(state: &State, rollout: &Rollout) -> v1::Rollout {
     }
 }
 
-/// A rollout is hidden if one of its tenants is.
+/// Denies access to a rollout if a policy hides any of the rollout's tenants from the caller.
 fn check_visible(
     state: &State,
     grant: &policy::RoleGrant<'_>,
@@ -202,8 +202,8 @@ fn check_name(text: &str) -> Result<(), BadField> {
     }
 }
 
-/// A rollout with what it waits for, and its running and failed tenants. The caller must be allowed to see every tenant
-/// of the rollout.
+/// Returns a rollout with its running and failed tenants, and the reason if the rollout is waiting. The caller must be
+/// allowed to see every tenant of the rollout.
 async fn detailed(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -236,8 +236,8 @@ async fn detailed(
             ..named(state, tenant)
         })
     });
-    // Leave space in the list for the running tenants, because `reeve rollout exec` needs all of them. At most `JOBS`
-    // run at once.
+    // Leave space in the list for the running tenants, because `reeve rollout exec` needs all of them. The upper end
+    // of `JOBS` limits how many tenants run at once.
     let reserved = found.jobs.map_or(0, |_| *rollout::JOBS.end() as usize);
     let failed = failed.take(TENANTS_SHOWN_MAX - reserved);
     shown.tenants = failed.chain(running).take(TENANTS_SHOWN_MAX).collect();

@@ -1,4 +1,4 @@
-//! Counts a channel's tenants by version, from the registry's state alone.
+//! Counts a channel's tenants by schema version. Reads only the registry's State, and contacts no database.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::request::{lookup, parse};
 use crate::policy;
 
-/// Pages are small, because one tenant's differences can take 10 KiB.
+/// Pages are small, because the list of schema differences for one tenant can take 10 KiB.
 const PAGE_SIZE_MAX: u32 = 200;
 
 pub(super) async fn get(

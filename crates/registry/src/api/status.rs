@@ -16,10 +16,11 @@ use crate::policy::Denied;
 /// The retry delay suggested while there is no leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// The most groups that a no-capacity message lists.
+/// The maximum number of groups listed in a "no capacity" message.
 const GROUPS_NAMED_MAX: usize = 5;
 
-/// Marks an error as based on a possibly stale State, as `Freshness.stale` marks a response.
+/// Error metadata: the error is based on a State that may be stale. A successful response uses `Freshness.stale`
+/// instead.
 pub(super) const STALE: (&str, &str) = ("stale", "true");
 
 impl From<Denied> for Status {
@@ -38,7 +39,7 @@ impl From<Denied> for Status {
     }
 }
 
-/// Converts a refusal of the state machine, adding what State shows about its cause.
+/// Converts the state machine's refusal to a status, and adds details about the cause from the State.
 pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     let status = match refusal {
         Refusal::NoCapacity { region, class } => {
@@ -57,8 +58,9 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
-/// Reports "tenant already exists" for a repeated create. The state machine's refusal names only the first claim that
-/// is taken. That is usually one of the existing tenant's domains, which is less helpful than its slug.
+/// Reports "tenant already exists" if a tenant is created twice. The state machine's refusal names only the first
+/// claim that is already taken. That claim is usually a domain of the existing tenant, but the slug is more helpful to
+/// the user.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
     if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
@@ -69,7 +71,7 @@ pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     error::status(Reason::ClaimTaken, message, &[("claim", &claim), ("field", "slug")])
 }
 
-/// The field of a call that a refusal is about.
+/// The request field that caused a refusal.
 fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
     Some(match (rpc, refusal) {
         (Rpc::TenantCreateTenant, Refusal::ClaimTaken(Claim::Slug(_))) => "slug",
@@ -94,7 +96,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
 /// Explains for each group of a region why it cannot take a new database, and what to do about it.
 fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let class_name = class.as_str();
-    // A group may have capacity by now, because the refusal may be the stored response to an earlier attempt.
+    // The refusal may be the stored response to an earlier attempt, and a group may have gained capacity since then.
     let there = state.groups.values().filter(|group| &group.region == region);
     if there.count() > obstacles(state, region, class).count() {
         return format!(
@@ -122,7 +124,7 @@ pub(super) fn no_tenant(text: &str) -> Status {
     convert::refusal(&Refusal::TenantNotFound(text.to_owned()))
 }
 
-/// Like `no_tenant`, with the revision: a client may cache the error until it sees a newer one.
+/// Like `no_tenant`, but includes the revision. A client may cache the error until it sees a newer revision.
 pub(super) fn no_tenant_at(text: &str, revision: Revision, is_stale: bool) -> Status {
     let message = Refusal::TenantNotFound(text.to_owned()).to_string();
     let revision = revision.to_string();
@@ -154,8 +156,8 @@ pub(super) fn internal(what: &str, cause: &(dyn std::error::Error + 'static)) ->
     error::status(Reason::Internal, format!("{what}; see this node's log"), &[])
 }
 
-/// Converts tonic's bare error for an undecodable request into a field error on `request`. tonic reports it as an
-/// internal error; real internal errors have a reason and stay unchanged.
+/// tonic reports an undecodable request as an internal error that has no reason. This function converts that error
+/// into a field error on `request`. Real internal errors have a reason, and stay unchanged.
 pub(super) fn unreadable(status: Status) -> Status {
     let is_bare = error::info(&status).reason == Reason::Unspecified;
     match status.code() {
@@ -167,8 +169,8 @@ pub(super) fn unreadable(status: Status) -> Status {
     }
 }
 
-/// Adds a reason to tonic's `Unimplemented` error. Its message is empty for an unknown method, and set for an
-/// unsupported compression. The error's metadata lists the accepted encodings, so it is kept.
+/// Adds a reason to tonic's `Unimplemented` error. tonic leaves the message empty for an unknown method, and sets it
+/// for an unsupported compression. The metadata is kept, because it lists the accepted encodings.
 fn not_offered(status: &Status) -> Status {
     let message = match status.message() {
         "" => {

@@ -1,4 +1,5 @@
-//! Commits a primary's confirmation that it accepts tenants' connections. Resume and unfence calls wait for it.
+//! Commits a primary's confirmation that it accepts tenants' connections. A call that resumes a tenant or unfences a
+//! group waits for this confirmation.
 
 use std::time::Duration;
 
@@ -14,12 +15,13 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::policy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the response to an agent's report waits for the commit. That response renews the primary's lease, so a slow
-/// disk must not delay it for long.
+/// How long to wait for the commit before responding to the agent's report. The response renews the primary's lease,
+/// so a slow disk must not delay the response for long.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Commits an agent's confirmation, if one is awaited. If the commit fails, the agent's next report confirms again.
+/// Commits an agent's confirmation, if the registry is waiting for it. If the commit fails, the agent repeats the
+/// confirmation in its next report.
 pub(super) async fn confirm(
     ctx: &HandlerContext,
     state: &State,
@@ -45,14 +47,14 @@ pub(super) async fn confirm(
     let _ = timeout(CALLER_WAIT_MAX, commit).await;
 }
 
-/// The revision that this agent is asked to confirm, or 0.
+/// The revision that this agent must confirm, or 0 if it has nothing to confirm.
 pub(super) fn awaited_from(state: &State, group: &Group, agent: &Name) -> u64 {
     let awaited = primary_opening::of(state, group).filter(|_| state.is_primary(group, agent));
     awaited.and_then(primary_opening::Opening::newest).unwrap_or_default().0
 }
 
 /// Waits until the primary accepts the connections that this change allows, so that the caller can connect at once.
-/// The change is committed either way, so a timeout is not an error.
+/// A timeout is not an error, because the change is already committed.
 pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mut ProposalOutcome) {
     let revision = outcome.revision;
     let is_awaited = |state: &State| {

@@ -1,4 +1,4 @@
-//! OperationService: durable jobs, what they wait for, and rolling them back.
+//! OperationService: lists, watches, cancels and retries operations, which are durable jobs.
 
 use std::sync::Arc;
 
@@ -24,10 +24,10 @@ use crate::api::request::{lookup, parse};
 use crate::policy::{self, Intent};
 use crate::watch::WatchItem;
 
-/// The longest wait of one call.
+/// The longest time that one WaitOperation call may wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often a watch rereads its operation. What the operation waits for can change without an event, such as when an
-/// agent stops responding.
+/// How often a watch rereads its operation. Events alone are not enough: the reason why an operation is waiting can
+/// change without an event, for example when an agent stops responding.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most updates queued for one watcher. A slower watcher misses some intermediate states.
 const WATCH_QUEUE: usize = 16;
@@ -213,7 +213,8 @@ impl OperationHandler {
         id: &OperationId,
         validate_only: bool,
     ) -> Result<v1::Operation, Status> {
-        // Policies are evaluated for the operation's tenant, so this node must know the operation.
+        // Policies are evaluated for the operation's tenant. To find that tenant, we need a State that contains the
+        // operation.
         let state = self.ctx.state_with(call, |state| state.operations.contains_key(id)).await?;
         let grant = policy::authorize_role(&state, &call.caller, call.action())?;
         if state.operations.get(id).is_some_and(|known| !grant.sees_operation(known)) {
@@ -233,7 +234,7 @@ impl OperationHandler {
         found.ok_or_else(|| convert::refusal(&Refusal::OperationNotFound(id.to_string())))
     }
 
-    /// Returns the operation once it has ended, or its current state at the deadline.
+    /// Waits until the operation has ended or the deadline has passed, and returns the operation.
     async fn ended(
         &self,
         call: &AdmittedCall,

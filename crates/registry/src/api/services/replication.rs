@@ -1,4 +1,5 @@
-//! The replication calls of AgentService and GroupService. Those that need members' reports run on the leader.
+//! The replication calls of AgentService and GroupService. A call that needs the members' reports runs on the Raft
+//! leader.
 
 use std::time::Duration;
 
@@ -60,9 +61,9 @@ pub(crate) async fn sync(
 
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
-    // The response replaces the agent's list of peers. After a restore of the registry, that list may be the only
-    // record of a member that joined after the backup. So do not respond until the State records that the group is
-    // waiting for that member.
+    // The response overwrites the agent's list of peers. If the registry was restored from a backup, that list may be
+    // the only record of a member that joined after the backup was taken. So fail the call until the State records
+    // that the group is waiting for that member.
     if peers.iter().any(|peer| !group.has_member(peer)) {
         let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
         if !members_to_await(&state, group, &seen).is_empty() {
@@ -76,8 +77,8 @@ pub(crate) async fn sync(
     topology.has_new_streams =
         has_last_events || reeve_domain::stream::cdc::has_streams(&state, &group.name, false);
     topology.keep_data = guard::must_keep_data(&state, group, &agent);
-    // A member accepts replication only from peers in its list, so leave out the standbys that must not receive data
-    // because they do not meet an encryption requirement.
+    // A standby that does not meet an encryption requirement must not receive data. Leave it out of the list of
+    // peers, because a member accepts replication connections only from the peers in its list.
     let others = group.standbys().filter(|member| member.name != agent);
     for held in
         others.filter(|member| reeve_domain::group::encryption::is_held_back(&state, group, &member.name))
@@ -96,7 +97,7 @@ pub(crate) async fn sync(
     })
 }
 
-/// Which tenants may connect to the caller's group.
+/// Returns the tenants that may connect to the caller's group.
 pub(crate) async fn admission(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -124,7 +125,7 @@ pub(crate) async fn get(
     let name = parse::name("group", &wire.group)?;
     let state = read(ctx, call).await?;
     let group = state.group(&name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
-    // Before this cluster version, the leader may not know this call, and members send no reports.
+    // At an older cluster version, the leader might not implement this call, and members send no reports.
     let has_reports = state.cluster.version >= version::RELEASE_0_1;
     if has_reports && !ctx.node.consensus.is_leader() {
         return ctx.at_leader(call, wire, |_| false).await;
@@ -189,7 +190,7 @@ pub(crate) async fn manage(
         RequestedAction::DismissWal(member) => {
             let details = view.details.get(&member);
             let end = details.and_then(|d| d.undismissed_wal(&state.replication_of(group), &member));
-            // For an external group, let the state machine refuse it, with its own reason.
+            // For an external group, pass the command on, so that the state machine refuses it with its own reason.
             if end.is_none() && !is_repeated && !state.is_external(&name) {
                 let why = format!("group {name} has no member {member} that reports diverged WAL");
                 return Err(reeve_convert::refusal(&Refusal::field("member", why)));
@@ -204,7 +205,7 @@ pub(crate) async fn manage(
             Action::Switchover { target }
         }
         RequestedAction::Switchover(_) if !state.is_steady(&name) => {
-            let why = format!("group {name} is changing its primary; wait until that has ended");
+            let why = format!("group {name} is changing its primary; wait until the change is complete");
             return Err(reeve_convert::refusal(&Refusal::Fenced(why)));
         }
         RequestedAction::Switchover(named) => {
@@ -248,7 +249,7 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     }
     let (replication, now) = (state.replication_of(group), controllers::now(state));
     let mut status = convert::status(group, &replication, view, now);
-    // Report this blocker explicitly, because a group with one member would otherwise show none.
+    // Report this blocker explicitly. Otherwise the status of a group with one member would show no blocker.
     if let Decision::Wait(blocker @ Blocker::Forgotten(_)) = plan(group, &replication, &view.seen, now) {
         status.blocker = blocker.to_string();
     }
@@ -256,7 +257,7 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     Ok(status)
 }
 
-/// Reads the State linearizably, and checks that the caller is still authorized in it.
+/// Reads the State linearizably, and checks against that State that the caller is still authorized.
 async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;

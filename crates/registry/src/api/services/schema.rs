@@ -22,7 +22,7 @@ use crate::policy::{self, Intent};
 
 /// The most chunks that one call may request.
 const HASHES_MAX: usize = 1_000;
-/// The most chunk bytes in one response.
+/// The maximum total size of the chunks in one response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct SchemaHandler {
@@ -181,8 +181,8 @@ impl SchemaService for SchemaHandler {
     }
 }
 
-/// Copies the State for a dry run, and adds an empty placeholder for each chunk of the push that is missing. Also
-/// returns the missing chunks' hashes.
+/// Copies the State for a dry run. The copy gets an empty placeholder for each chunk that the push needs and the
+/// registry lacks. Also returns the hashes of those chunks.
 fn assume_uploaded(state: &State, push: &Push) -> (State, Vec<ChunkHash>) {
     let missing = schema::missing_chunks(state, push);
     let stand_in = StoredChunk { chunk: Chunk::new(Vec::new()), unused_since: Some(state.clock) };
@@ -218,7 +218,7 @@ fn push_response(
     })
 }
 
-/// The tenants that the caller may see, counted by channel.
+/// Counts each channel's tenants. Only the tenants that the caller may see are counted.
 fn tenant_counts<'a>(state: &'a State, call: &AdmittedCall) -> Result<BTreeMap<&'a Name, u32>, Status> {
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let mut counts = BTreeMap::new();

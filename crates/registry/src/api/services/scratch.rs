@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::api::context::HandlerContext;
 use crate::api::{generate, status};
 
-/// Builds the command that creates such a tenant. Its slug is `prefix` followed by the digits of its id.
+/// Builds the command that creates a temporary tenant. The tenant's slug is `prefix` followed by the digits of its id.
 pub(super) fn tenant(ctx: &HandlerContext, prefix: &str, channel: Name) -> Result<Create, Status> {
     let identity = generate::identity(&ctx.node.authority)?;
     let slug = Slug::parse(&identity.id.as_str().replacen("t_", prefix, 1));

@@ -232,7 +232,8 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm: wire.confirm,
-            // Older cluster versions take no final backup or run no drill, so there is nothing to skip.
+            // Older cluster versions have no final backup or no drill. If the step does not exist, ignore the flag
+            // that skips it.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,
             skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::RELEASE_0_2,
             turn: scheduling,
@@ -290,7 +291,7 @@ pub(super) fn region_of<'a>(state: &'a State, tenant: &reeve_domain::Tenant) -> 
     state.groups.get(&tenant.placement.group).map(|group| &group.region)
 }
 
-/// Parses the state filter. A state that no listed tenant can have is reported as an error.
+/// Parses the state filter. Rejects a state that never appears in a listing, such as `Deleted`.
 fn filter(wire: &v1::ListTenantsRequest) -> Result<Option<reeve_domain::tenant::Status>, BadField> {
     let wanted = convert::status_from_wire(wire.state());
     if wanted.is_none() && wire.state != v1::tenant::State::Unspecified as i32 {

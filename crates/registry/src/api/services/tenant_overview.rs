@@ -1,4 +1,4 @@
-//! Builds the health and load of listed tenants from the agents' reports, which only the leader has.
+//! Computes each tenant's health and load for a listing. Both come from the agents' reports, which only the leader has.
 
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::group::usage::Load;
@@ -54,7 +54,8 @@ impl Overviews {
         }
     }
 
-    /// Ranks all tenants, the highest value first. Ties sort by slug, and tenants without recent figures come last.
+    /// Ranks all tenants, the highest value first. Ties are sorted by slug. Tenants without recent measurements come
+    /// last.
     pub(super) fn rank(&self, state: &State, by: By) -> Vec<TenantId> {
         let value = |tenant: &Tenant| self.load(state, tenant).map_or(-1.0, |(load, _)| by.value(&load));
         let mut all: Vec<(f64, &Tenant)> =
@@ -65,7 +66,8 @@ impl Overviews {
         all.into_iter().map(|(_, tenant)| tenant.id.clone()).collect()
     }
 
-    /// Takes the lock for one tenant at a time, so that a long list does not delay the agents' reports.
+    /// A tenant's load. The reports are locked separately for each tenant, so that a long listing does not block
+    /// incoming reports.
     fn load(&self, state: &State, tenant: &Tenant) -> Option<(Load, bool)> {
         let usage = &self.node.usage;
         usage.with_reports(|reports| top_tenants::of_tenant(state, tenant, reports, wall()))

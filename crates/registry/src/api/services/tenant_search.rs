@@ -36,7 +36,7 @@ pub(super) struct TenantSearch {
     region: Option<Name>,
     group: Option<Name>,
     status: Option<TenantStatus>,
-    /// The health grades to list. Empty matches any.
+    /// The health grades to list. An empty list matches every grade.
     health: Vec<Health>,
     with_overviews: bool,
     page: Page,
@@ -48,11 +48,11 @@ enum Sort {
     Load(By),
 }
 
-/// The tenants of one page, each with its overview if the request asks for those, and the next page's token.
+/// The tenants of one page, and the next page's token. Each tenant has an overview if the request asks for overviews.
 type Listed = (Vec<(v1::Tenant, Option<v1::TenantOverview>)>, String);
 
 impl TenantSearch {
-    /// `None` if the request is for the plain list by id, which needs no index.
+    /// Returns `None` if the request asks only for the plain list, sorted by id. That list needs no index.
     pub(super) fn parse(
         wire: &v1::ListTenantsRequest,
         region: Option<Name>,
@@ -96,7 +96,8 @@ impl TenantSearch {
         }))
     }
 
-    /// Runs on a blocking thread: the first call builds the index, and a filter with few results reads every tenant.
+    /// Runs the search on a blocking thread, because it can be slow. The first search builds the index, and a filter
+    /// with few matches has to read every tenant.
     pub(super) async fn list(
         self,
         ctx: &HandlerContext,
@@ -161,8 +162,8 @@ impl TenantSearch {
             .iter()
             .filter(|id| matching.as_ref().is_none_or(|matching| matching.contains(*id)))
             .filter_map(|id| state.tenants.get(id).map(Arc::as_ref));
-        // The page token holds the tenant's id and not its position in the ranking. The position would show a limited
-        // caller how many other tenants exist.
+        // The page token holds the tenant's id, not its position in the ranking. A caller may be allowed to see only
+        // some tenants, and the position would reveal how many others exist.
         let key = |tenant: &Tenant| format!("{} {}", ranking.id, tenant.id);
         Ok(self.cut(state, tenants, overviews, sees, key))
     }

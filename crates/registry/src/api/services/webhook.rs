@@ -48,7 +48,8 @@ impl WebhookService for WebhookHandler {
         let name = spec.name.clone();
         let order = Order::Create(Box::new(spec));
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
-        // A retry gets the original secret, but never a rotated one, or that of a later webhook of the same name.
+        // A retry may get only the original secret. So refuse the retry if the secret has been rotated, or if a newer
+        // webhook has taken the name.
         let hook = find(&outcome.state, &name)?;
         if hook.revision != outcome.revision || hook.rotation.is_some() {
             return Err(convert::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
@@ -76,7 +77,7 @@ impl WebhookService for WebhookHandler {
         let secret_key = match &hook.rotation {
             _ if wire.validate_only || !wire.rotate_secret => String::new(),
             Some(rotation) if rotation.revision == outcome.revision => self.secret(hook)?,
-            // A retry must not get the secret of a later rotation or webhook.
+            // A retry must not get the secret of a later rotation, or of a newer webhook with the same name.
             _ => return Err(convert::refusal(&Refusal::RequestIdReused)),
         };
         Ok(Response::new(v1::UpdateWebhookResponse {
@@ -95,7 +96,8 @@ impl WebhookService for WebhookHandler {
         let reading = self.ctx.read(&call, ReadConsistency::Linearizable).await?;
         let state = &reading.state;
         policy::authorize_role(state, &call.caller, call.action())?;
-        // Before this cluster version, the leader may not know this call, and no webhook can exist.
+        // At an older cluster version, answer locally: the leader might not implement this call, and no webhook can
+        // exist.
         if state.cluster.version >= version::RELEASE_0_2 && !self.ctx.node.consensus.is_leader() {
             return self.ctx.at_leader(&call, &wire, |_| false).await.map(Response::new);
         }
@@ -132,7 +134,7 @@ impl WebhookService for WebhookHandler {
             return Ok(Response::new(v1::TestWebhookResponse::default()));
         }
         let hook = find(&outcome.state, &name)?;
-        // A repeated request id must not reach a later webhook of the same name.
+        // A retry must not send the test event to a newer webhook with the same name.
         if hook.revision > outcome.revision {
             return Err(convert::refusal(&Refusal::RequestIdReused));
         }

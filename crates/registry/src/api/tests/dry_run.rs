@@ -77,7 +77,8 @@ fn every_write_has_a_dry_run_or_is_listed_as_an_exception() {
         if has_dry_run(rpc) == (is_read_only || is_excused) {
             problems.push(format!("{name} must have validate_only, unless it is a read or in NO_DRY_RUN"));
         }
-        // Writes must reject unknown fields: an ignored field could be `validate_only`.
+        // The policy must classify writes correctly, because a write must reject unknown fields. A node that ignored
+        // an unknown `validate_only` field would carry out a dry run for real.
         let is_change = policy::is_change(policy::action(rpc));
         if has_dry_run(rpc) && !is_change {
             problems.push(format!("{name} has a dry run, but the policy does not treat it as a write"));
@@ -125,7 +126,7 @@ async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
         if log_position_and_hash(&world) != before {
             problems.push(format!("{}: the dry run changed the registry: {dry_run:?}", name(rpc)));
         }
-        // The dry run of a push assumes that the missing chunks will be uploaded.
+        // Do not compare a push with its dry run. Only the dry run assumes that the missing chunks will be uploaded.
         if rpc == Rpc::SchemaPushSchema {
             continue;
         }
@@ -171,7 +172,8 @@ macro_rules! dry_run_then_apply {
 }
 pub(super) use dry_run_then_apply;
 
-/// Covers what the samples cannot: the responses of dry runs, and calls that succeed only after other calls.
+/// Checks two things that the test with sample requests cannot: the responses of dry runs, and calls that succeed only
+/// after other calls.
 #[tokio::test]
 async fn dry_runs_report_the_result_and_leave_the_request_id_usable() {
     let (world, mut hand, _) = onboarding("allowed").await;

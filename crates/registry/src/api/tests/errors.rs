@@ -24,7 +24,8 @@ async fn an_invalid_value_is_reported_with_its_field() {
     let mut odd = wanted("cho-ray");
     odd.request_id = String::new();
     assert_eq!(field(tenants.create_tenant(odd).await.unwrap_err()), "request_id");
-    // This id dates from 1 January 2024, so its response may have expired.
+    // This UUIDv7 has a timestamp of 1 January 2024. It is refused, because a response stored for such an old request
+    // id may have expired.
     odd = wanted("cho-ray");
     odd.request_id = "018cc251-f400-7000-8000-000000000000".into();
     assert_eq!(field(tenants.create_tenant(odd).await.unwrap_err()), "request_id");

@@ -46,7 +46,7 @@ impl FakeAgent {
         hand
     }
 
-    /// Opens a session with these facts, as whichever agent the channel identifies.
+    /// Opens a session with these facts. The channel's client certificate determines which agent this is.
     pub(super) async fn dial_as(
         channel: Channel,
         facts: v1::MemberFacts,

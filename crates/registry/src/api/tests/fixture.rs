@@ -120,7 +120,8 @@ impl TestNode {
         credentials_of(&self.issuer, &self.root_pem, id, usage)
     }
 
-    /// Like `channel_as`, with a window so small that a client that does not read causes backpressure at once.
+    /// Like `channel_as`, but with a tiny HTTP/2 window. If the client does not read, the server gets backpressure at
+    /// once.
     pub(super) fn narrow_channel_as(&self, id: &str) -> Channel {
         let connector = connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap();
         let tuning = Tuning { stream_window_bytes: 64, ..Tuning::default() };
@@ -131,12 +132,12 @@ impl TestNode {
         channel(&self.address.to_string(), connector, &Tuning::default()).unwrap()
     }
 
-    /// A channel with a certificate for this id, which the cluster may not know.
+    /// A channel with a client certificate for this id. The id need not be enrolled in the cluster.
     pub(super) fn channel_as(&self, id: &str) -> Channel {
         self.dial(connector(&self.credentials(id, Usage::Client), ExpectedNode::Node(1)).unwrap())
     }
 
-    /// A channel without a client certificate, as a joining program uses.
+    /// A channel without a client certificate, like the channel that a program uses to join the cluster.
     pub(super) fn channel_as_nobody(&self) -> Channel {
         self.dial(pinned(token::pin_of(&self.root_pem).unwrap()).unwrap())
     }

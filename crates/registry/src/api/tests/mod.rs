@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 
 use fixture::{ADMIN, TestNode};
 
-/// Only a hung test takes longer.
+/// The timeout for waits in these tests. It is so long that only a hung test exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id() -> String {
@@ -39,7 +39,7 @@ fn request() -> KeyRequest {
     KeyRequest::generate().unwrap()
 }
 
-/// Has the admin create a join token, and returns its id and secret.
+/// Creates a join token as the admin, and returns the token's id and secret.
 async fn token(world: &TestNode, wanted: v1::CreateJoinTokenRequest) -> (String, String) {
     let mut admin = AccessServiceClient::new(world.channel_as(ADMIN));
     let token = admin.create_join_token(wanted).await.unwrap().into_inner().token;

@@ -1,4 +1,4 @@
-//! Paged listings skip and repeat nothing, whatever is created between pages.
+//! A paged listing neither skips nor repeats an entry, even if entries are created between two pages.
 
 use reeve_proto::error::info;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
@@ -41,8 +41,8 @@ async fn operations_are_listed_once_and_newest_first_despite_concurrent_changes(
         hand.report(&order, v1::step_report::Outcome::Done, order.epoch).await;
         number += 1;
     }
-    // Ignore the operations created meanwhile. One of them may be listed, because operations that started in the same
-    // millisecond are sorted by id.
+    // Ignore the operations that were created during the listing. Such an operation can appear on a later page if it
+    // started in the same millisecond as an earlier operation, because ties are sorted by id.
     seen.retain(|id| known.contains(id));
     assert_eq!(seen, known);
 

@@ -1,14 +1,14 @@
 //! Computes the staleness that a watch stream reports in its bookmarks.
 //!
-//! This node knows the age of its view of the State, but a stream may lag that view. The stream's age is known only
-//! once it has reached the view's revision.
+//! This node knows how old its view of the State is, but a stream may lag behind that view. So the node knows the
+//! stream's age only after the stream has reached the view's revision.
 
 use std::time::Duration;
 
 use reeve_domain::Revision;
 use tokio::time::Instant;
 
-/// This node's view when a bookmark was due.
+/// This node's view of the State at the time when a bookmark was due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ViewPosition {
     pub revision: Revision,
@@ -16,7 +16,7 @@ pub(super) struct ViewPosition {
     pub as_of: Option<Instant>,
 }
 
-/// Remembers the view that the stream must reach before its age is known.
+/// Remembers a view that is ahead of the stream. The stream's age becomes known when the stream reaches this view.
 #[derive(Debug, Default)]
 pub(super) struct Bookmarks {
     ahead: Option<ViewPosition>,

@@ -1,8 +1,8 @@
-//! Caches recently encoded resolutions, because the processes of a service request the same tenants.
+//! Caches recently encoded resolutions, because all processes of a service ask for the same tenants.
 //!
-//! An entry is reused only while the claims, the groups and the tenant that it was built from are unchanged, which is
-//! checked by pointer. So a cached result always equals a fresh one. Authorization is not cached: it is checked on each
-//! call.
+//! An entry is built from the State's claims, its groups and one tenant. The entry is reused only while all three are
+//! unchanged, so a cached result always equals a fresh one. Changes are detected by comparing pointers. Authorization
+//! is not cached: it is checked on each call.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -14,8 +14,8 @@ use reeve_domain::group::Group;
 use reeve_domain::values::{Claim, Name};
 use reeve_domain::{State, Tenant, TenantId};
 
-/// The cache is cleared at this many entries. Each takes about 500 bytes. Entries over `BYTES_MAX` are not cached, so
-/// the total is at most 16 MB.
+/// The cache is cleared when it has this many entries. A typical entry takes about 500 bytes. A resolution larger than
+/// `BYTES_MAX` is not cached, so the cache takes at most 16 MB.
 const KEPT_MAX: usize = 8_192;
 const BYTES_MAX: usize = 1 << 10;
 
@@ -34,7 +34,7 @@ struct CacheContents {
 
 struct CachedResolution {
     id: TenantId,
-    /// Compared by pointer. A weak reference prevents the address from being reused, and does not keep the tenant's
+    /// The tenant is compared by pointer. A weak reference prevents reuse of the address, without keeping the tenant's
     /// keys in memory.
     tenant: Weak<Tenant>,
     bytes: Bytes,
@@ -85,7 +85,7 @@ mod tests {
 
     const BYTES: Bytes = Bytes::from_static(b"there");
 
-    /// A State, and a key whose resolution in it is cached.
+    /// Returns a State, a cache with one entry built from that State, and the entry's key and tenant.
     fn kept() -> (State, ResolutionCache, CacheKey, TenantId) {
         let golden = include_str!("../../../../../domain/tests/golden/state.v4/busy.hex");
         let bytes = hex::decode(golden.split_whitespace().collect::<String>()).unwrap();

@@ -1,7 +1,8 @@
-//! Returns a tenant's password: authorizes, writes the audit record, and only then decrypts.
+//! Returns a tenant's password. The password is decrypted only after the caller is authorized and the audit record is
+//! written.
 //!
-//! If the audit record cannot be committed, no password is returned. The calling process is recorded as a holder of the
-//! credential until it releases it.
+//! If the audit record cannot be committed, no password is returned. The registry lists the calling process as a
+//! holder of the credential until the process releases the credential.
 
 use reeve_domain::access::role::{Action, Role};
 use reeve_domain::machine::command::AuditOnly;
@@ -29,7 +30,7 @@ enum PasswordChoice {
     InForce,
     /// The inactive login's password. It stops working once the first rotation is complete.
     Resting,
-    /// The next password, for the agent that prepares it.
+    /// The password that a running rotation will install. Only an agent may read it.
     Next(NextCredential),
 }
 
@@ -79,7 +80,8 @@ pub(super) async fn give(
     };
     let answered = ctx.propose(call, permit, Intent::new(command)).await?;
 
-    // Rights, placement and version may have changed before the record was committed.
+    // Check again: the caller's rights, the tenant's placement or the credential's version may have changed before
+    // the audit record was committed.
     let state = &answered.state;
     let grant = policy::authorize_role(state, &call.caller, call.action())?;
     let tenant = lookup::tenant_by_id(state, &grant, &id)?;
@@ -175,7 +177,8 @@ fn open(
         PasswordChoice::Resting => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };
-    // The AAD names tenant, slot and version, so that a swapped envelope fails to decrypt.
+    // The AAD contains the tenant, the slot and the version, so decryption fails if the encrypted password was
+    // swapped for another.
     let aad = credential::aad(&tenant.id, slot, sealed_at);
     let opened = ctx.node.authority.open(sealed, &aad).map_err(|error| cannot_open(&error))?;
     let password = std::str::from_utf8(&opened).map_err(|error| cannot_open(&error))?;

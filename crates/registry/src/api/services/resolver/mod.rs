@@ -1,4 +1,4 @@
-//! ResolverService: finds a tenant's database. Any node serves it from memory.
+//! ResolverService: finds a tenant's database. Any node can answer a lookup from memory.
 
 mod bookmark;
 mod cache;
@@ -30,7 +30,7 @@ use provider_ca::SentCas;
 
 /// The most claims in one batch.
 const BATCH_MAX: usize = 1_000;
-/// The most bytes of providers' CAs in one batch. Clients accept a response of 16 MiB.
+/// The maximum total size of providers' CA certificates in one batch. Clients accept a response of up to 16 MiB.
 const BATCH_CA_BYTES_MAX: usize = 12 << 20;
 const KNOWN_CA: &str = "known_ca_pem_sha256";
 

@@ -17,7 +17,7 @@ impl SentCas {
         SentCas { sent: sends_once.then(HashSet::new) }
     }
 
-    /// The CA to send with the next resolution. Empty if the caller has it.
+    /// The CA to send with the next resolution. Empty if the caller has already received this CA.
     pub(super) fn next<'a>(&mut self, state: &'a State, resolution: &'a Resolution) -> &'a str {
         let both = self.sent.as_mut().zip(resolution.trust.provider_ca());
         match both.is_some_and(|(sent, ca)| !sent.insert(ca.sha256)) {

@@ -1,4 +1,5 @@
-//! Resolve: looks up one claim. It has its own route, so that it can send an already encoded resolution.
+//! The Resolve call, which looks up one claim. The call has its own route, so that it can send a resolution that is
+//! already encoded.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use crate::api::status;
 use crate::api::unary::UnaryHandler;
 use crate::policy::{self, RoleGrant};
 
-/// Encodes as a `ResolveResponse`: on the wire, a nested message is the same as a bytes field.
+/// Has the same encoding as a `ResolveResponse`, because protobuf encodes a nested message like a bytes field.
 #[derive(Message)]
 pub(in crate::api) struct EncodedResponse {
     #[prost(bytes = "bytes", tag = "1")]
@@ -71,8 +72,8 @@ impl UnaryHandler for ResolverHandler {
 }
 
 impl ResolverHandler {
-    /// Builds a resolution without its CA, and the explanation. Caches the resolution only if every authorized caller
-    /// would get it, whatever the request's options.
+    /// Builds the explanation and the resolution, which does not include the CA. Caches the resolution only if it is
+    /// the right response for every authorized caller, regardless of the request's options.
     fn resolve_uncached(
         &self,
         reading: &StateRead,
@@ -99,7 +100,7 @@ impl ResolverHandler {
     }
 }
 
-/// Appends the CA. Concatenated protobuf messages decode as one with the fields of both.
+/// Appends the CA. Two concatenated protobuf messages decode as a single message that has the fields of both.
 fn with_ca(resolution: Bytes, server_ca_pem: &str) -> Bytes {
     if server_ca_pem.is_empty() {
         return resolution;

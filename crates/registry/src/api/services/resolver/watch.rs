@@ -1,10 +1,11 @@
-//! One watcher's stream: `INITIAL* → INITIAL_DONE → DELTA | BOOKMARK`, in revision order, nothing skipped.
+//! One watcher's stream: `INITIAL* → INITIAL_DONE → DELTA | BOOKMARK`. Changes are sent in revision order, without
+//! gaps.
 //!
 //! ```text
 //! caught up ─► permit ─► initial* at r ─► done(r) ─► hub after r: delta | bookmark … ─► lagged | compacted | revoked
 //! ```
-//! A watcher treats what it receives as current. So a node that has no quorum or has not caught up starts no stream,
-//! and sends the caller to another node.
+//! A watcher assumes that the data it receives is current. So a node refuses to start a stream if it has no quorum or
+//! has not caught up. The error asks the caller to try another node.
 //!
 //! When a node restarts, all its watchers request a listing at once. A limited number of listings run at a time, and
 //! the others wait in order.
@@ -42,17 +43,21 @@ use reeve_consensus::mutant::Mutant;
 const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
 const BOOKMARK_MIN: Duration = Duration::from_millis(100);
 const BOOKMARK_MAX: Duration = Duration::from_secs(60);
-/// The most messages queued for sending. Further changes stay in the hub's shared window, at no cost in memory.
+/// The most messages queued for sending. Further changes stay in the hub's window of recent changes. All watchers
+/// share that window, so these changes take no extra memory.
 const QUEUE_MAX: usize = 64;
-/// Tenants listed between two yields to other tasks.
+/// A listing yields to other tasks each time it has processed this many tenants.
 const CHUNK: usize = 256;
-/// A listing loses its permit if the watcher reads nothing for this long, or if it takes `LISTING_MAX` in total.
+/// A listing loses its permit if the watcher reads nothing for this long, or if the listing lasts longer than
+/// `LISTING_MAX`.
 const LISTING_STALL: Duration = Duration::from_secs(5);
 const LISTING_MAX: Duration = Duration::from_secs(120);
-/// How long to wait for this node to catch up. Another node may be up to date already.
+/// How long to wait for this node to catch up. The wait is short, because the caller can try another node, which may
+/// be up to date already.
 const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most bytes of providers' CAs in one delta. A delta cannot be split, and gRPC clients by default refuse a message
-/// over 4 MiB. They would then fail on the same delta each time they resume.
+/// The maximum total size of providers' CA certificates in one delta. A delta cannot be split, and gRPC clients by
+/// default refuse a message over 4 MiB. Without this limit, a client could fail on the same oversized delta each time
+/// it resumes.
 const DELTA_CA_BYTES_MAX: usize = 2 << 20;
 
 type Sender = mpsc::Sender<Result<WatchFrame, Status>>;
@@ -64,11 +69,12 @@ pub(super) struct Watcher {
     network: String,
     after: Revision,
     bookmark_every: Duration,
-    /// The principal's revision when the stream began. Changed rights need a new listing.
+    /// The principal's revision when the stream began. If the principal's rights change, the watcher needs a new
+    /// listing.
     rev: u64,
     /// The version of the policies that can hide tenants from the watcher. If it changes, a new listing is needed.
     policies: Option<(u64, Option<u64>)>,
-    /// The tenants sent to the watcher. Tracked only if policies can hide some.
+    /// The tenants sent to the watcher. They are tracked only if policies can hide tenants from this watcher.
     sent: Mutex<HashSet<TenantId>>,
     cas: Mutex<SentCas>,
 }
@@ -79,13 +85,13 @@ enum StreamEnd {
     Left,
     /// The watcher was too slow. Everything up to this revision was delivered.
     Lagged(Revision),
-    /// The watcher must restart from 0. This is the oldest available revision.
+    /// The watcher must restart from revision 0. The value is reported to the watcher as the oldest available revision.
     Again(Revision),
     Refused(Status),
 }
 
 impl StreamEnd {
-    /// The metric label for why the watcher must resynchronize, if it must.
+    /// The reason why the watcher must resynchronize, as a metric label. `None` if it need not resynchronize.
     fn resyncs(&self) -> Option<&'static str> {
         match self {
             StreamEnd::Left | StreamEnd::Refused(_) => None,
@@ -169,8 +175,8 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
-                // Do not resume if policies apply or have changed: this node cannot tell which tenants the watcher has
-                // already received.
+                // Do not resume if policies can hide tenants from the watcher, or have changed since its revision. In
+                // both cases this node cannot tell which tenants the watcher has already received.
                 let state = self.ctx.state();
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
@@ -190,14 +196,15 @@ impl Watcher {
                     self.ctx.reach(batch.revision).await;
                     cursor = batch.revision;
                     match self.delta(&batch)? {
-                        // Changes to other tenants must not suppress bookmarks.
+                        // A steady flow of changes that this watcher does not see must not suppress its bookmarks.
                         None if spoke.elapsed() > self.bookmark_every => {
                             Some(own(self.bookmark(cursor, &mut marks)?))
                         }
                         delta => delta,
                     }
                 }
-                // Fires only when no batch is pending, so the stream has seen every published change.
+                // The select is biased, so this branch runs only when no batch is pending. The stream has then seen
+                // every published change.
                 _ = ticks.tick() => Some(own(self.bookmark(cursor, &mut marks)?)),
             };
             // Every resolution includes the root certificates, so a change of roots needs a new listing.
@@ -234,7 +241,7 @@ impl Watcher {
     }
 
     /// Waits until this node has applied everything committed before the call, and has reached the watcher's revision.
-    /// A node that just started replays old changes, which the watcher would mistake for new ones.
+    /// A node replays old changes after it starts. Without this wait, the watcher would mistake them for new changes.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall { deadline, ..self.call.clone() };
@@ -283,11 +290,12 @@ impl Watcher {
         self.ctx.node.hub.watch(after).map_err(|compacted| StreamEnd::Again(compacted.oldest))
     }
 
-    /// The delta that this caller may see. `None` if the change concerns only other tenants.
+    /// The delta that this caller may see. `None` if the batch changes no tenant that the caller may see.
     fn delta(&self, batch: &Arc<Batch>) -> Result<Option<WatchFrame>, StreamEnd> {
         let state = self.ctx.state();
         let grant = self.authorize_role(&state)?;
-        // Whether a provider's CA is sent depends on the watcher, so such a delta is not shared.
+        // Some watchers need a provider's CA and others already have it. So watchers do not share the encoding of a
+        // delta that involves such a CA.
         let has_ca =
             |event: &Event| matches!(event, Event::Resolves(one) if one.trust.provider_ca().is_some());
         if self.policies.is_none() && grant.sees_everything() && !batch.events.iter().any(has_ca) {
@@ -298,8 +306,8 @@ impl Watcher {
         Ok(own.map(|message| WatchFrame::Own(Box::new(message))))
     }
 
-    /// Builds the caller's delta. If providers' CAs would make it too large, it ends the stream and forces a new
-    /// listing, which sends each tenant in its own message.
+    /// Builds the caller's delta. If providers' CAs would make the delta too large, ends the stream instead. The
+    /// watcher must then request a new listing, which sends each tenant in its own message.
     fn seen(
         &self,
         batch: &Batch,
@@ -321,7 +329,7 @@ impl Watcher {
                     }
                     delta.changed.push(shown(resolution, &self.network, ca));
                 }
-                // A change of the tenant's labels or region has hidden it from this watcher.
+                // The tenant's labels or region changed, and a policy now hides the tenant from this watcher.
                 Event::Resolves(resolution) if self.sent.lock().remove(&resolution.tenant) => {
                     delta.removed_tenant_ids.push(resolution.tenant.to_string());
                 }
@@ -355,7 +363,8 @@ impl Watcher {
         Ok(watch_response::Event::Bookmark(watch_response::Bookmark { freshness: Some(freshness) }))
     }
 
-    /// Checks the caller's current rights. Revoked rights end the stream; changed ones need a new listing.
+    /// Checks the caller's current rights. If they were revoked, the stream ends with an error. If they have changed,
+    /// the watcher must request a new listing.
     fn authorize_role<'a>(&'a self, state: &'a State) -> Result<RoleGrant<'a>, StreamEnd> {
         let grant =
             policy::authorize_role(state, &self.call.caller, self.call.action()).map_err(Status::from)?;

@@ -1,9 +1,11 @@
-//! The route and codec of Watch: a message that many watchers receive is encoded once and shared.
+//! The route and codec of the Watch call. A message for many watchers is encoded once, and the watchers share the
+//! bytes.
 //!
 //! ```text
 //! batch ─► wire(network): the first watcher encodes ─► WatchFrame::Shared in every queue (Own: listings, bookmarks)
 //! ```
-//! tonic's generated service encodes each message for each caller, so this one call has a route and a codec of its own.
+//! Watch needs its own route and codec, because tonic's generated service would encode each message again for each
+//! caller.
 
 use axum::Router;
 use axum::extract::Request;

@@ -26,9 +26,10 @@ use crate::api::status;
 use crate::controllers::wall;
 use crate::policy::{self, Intent};
 
-/// How long to wait for agents, which poll every second. A forwarded call times out after five seconds.
+/// How long to wait for the agents' answers. Agents poll for questions every second. The wait must end within five
+/// seconds, which is the timeout of a call forwarded to the leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time for the response to reach the caller.
+/// The wait for agents ends this long before the call's deadline, so that the response reaches the caller in time.
 const MARGIN: Duration = Duration::from_millis(300);
 const TOO_OLD: &str = "its agent is too old for this, and must be upgraded";
 
@@ -78,7 +79,7 @@ pub(super) async fn get(
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
-        not_checked: "its agent has not applied the threshold yet, or is too old for it".to_owned(),
+        not_checked: "its agent has not applied the threshold yet, or is too old to support it".to_owned(),
         ..Default::default()
     }
 }
@@ -86,7 +87,7 @@ fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
 /// Explains why the primary's answer lists no tables.
 fn tables_not_checked(primary: &Member) -> v1::LargestTables {
     let why = match primary.facts.steps.contains(usage::DIAGNOSIS_CAPABILITY) {
-        true => "it does not run as the primary at the moment",
+        true => "it is not currently running as the primary",
         false => TOO_OLD,
     };
     v1::LargestTables { not_checked: why.to_owned(), ..Default::default() }
@@ -170,7 +171,8 @@ pub(super) async fn cancel(
     Ok(v1::CancelSessionResponse { member: answer.member })
 }
 
-/// Reads a tenant's recent errors from its agents. They pass through the leader's memory, and are not stored.
+/// Reads a tenant's recent errors from its agents. The errors only pass through the leader's memory, and are not
+/// stored.
 pub(super) async fn read_errors(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -182,7 +184,7 @@ pub(super) async fn read_errors(
     if reason.trim().is_empty() {
         return Err(BadField::new(
             "reason",
-            "is required; the errors may quote rows, so say why they are needed",
+            "is required; the errors may quote rows, so state why you need to read them",
         )
         .into());
     }
@@ -241,7 +243,8 @@ struct Subject<'a> {
     group: &'a Name,
 }
 
-/// Finds the last failed clone, undelete or import with this slug or id. Such a failure leaves no tenant to look up.
+/// Finds the last failed clone, undelete or import for this slug or tenant id. It searches the operations, because the
+/// tenant does not exist after such a failure.
 fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let named = state.operations.values().filter(|one| {
         (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)

@@ -1,4 +1,5 @@
-//! Fetches the last 24 hours of a tenant's or a group's load from agents, merges it, and marks notable events in it.
+//! Returns the load of a tenant or a group over the last 24 hours. Fetches the samples from the agents, merges them,
+//! and marks notable events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::api::request::{lookup, parse};
 use crate::controllers::wall;
 use crate::policy;
 
-/// Time for the response to reach the caller.
+/// The wait for agents ends this long before the call's deadline, so that the response reaches the caller in time.
 const MARGIN: Duration = Duration::from_millis(300);
 
 pub(super) async fn get(
@@ -46,7 +47,8 @@ pub(super) async fn get(
             state.group(name).map_err(|refusal| reeve_convert::refusal(&refusal))?;
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
-            // Require fleet scope, because the samples also include tenants that have left the group.
+            // Access to the group's current tenants is not enough, because the samples also include tenants that have
+            // left the group. So require fleet scope too.
             if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";

@@ -155,7 +155,8 @@ impl UsageService for UsageHandler {
     }
 }
 
-/// Authorizes the caller's role. Returns the current State on the leader, and `None` where the call must be forwarded.
+/// Authorizes the caller's role. Returns the current State if this node is the leader. Otherwise returns `None`, and
+/// the call must be forwarded.
 async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Option<StateView>, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
@@ -163,7 +164,7 @@ async fn state_if_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<Op
     Ok(ctx.node.consensus.is_leader().then_some(state))
 }
 
-/// Refuses the call until all nodes are upgraded, because an older leader would not know it.
+/// Refuses the call until all nodes are upgraded, because a leader of an older release does not implement it.
 fn check_version(state: &State, call: &AdmittedCall) -> Result<(), Status> {
     let needs = match call.rpc {
         reeve_proto::Rpc::UsageGetLoadHistory | reeve_proto::Rpc::UsageReadErrors => version::RELEASE_0_3,

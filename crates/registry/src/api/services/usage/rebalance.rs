@@ -68,8 +68,8 @@ pub(super) async fn plan(
     search.await.map_err(|error| status::internal("planning a rebalance", &error))
 }
 
-/// The tenants that this caller has an open approval to move. Other callers' approvals do not count, because only the
-/// requester can use an approval.
+/// The tenants for which this caller has an open `tenant.move` approval. Other callers' approvals do not count,
+/// because only the requester can use an approval.
 fn with_open_approval(state: &State, caller: &str) -> BTreeSet<TenantId> {
     let now = controllers::now(state);
     let open = state.policies.approvals.values().filter(|approval| {

@@ -1,4 +1,5 @@
-//! Records an agent's report and answers, and gives it its limits and questions.
+//! Records an agent's usage report and its answers to earlier questions. The response gives the agent its tenants'
+//! limits and any new questions.
 
 use reeve_convert::usage as convert;
 use reeve_domain::group::Group;
@@ -27,7 +28,7 @@ pub(super) async fn sync(
     }
     let mut response = v1::SyncUsageResponse::default();
     if let Some(report) = &wire.report {
-        // Read linearizably: with an older State, the agent would apply a former limit again.
+        // Read linearizably. A stale State could make the agent go back to an outdated limit.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let removed = || reeve_convert::refusal(&Refusal::GroupNotFound(format!("of agent {agent}")));
         let group = state.group_of_agent(&agent).ok_or_else(removed)?;
@@ -35,7 +36,8 @@ pub(super) async fn sync(
         let is_deleted = |id: &&String| TenantId::parse(id).is_ok_and(|id| !state.tenants.contains_key(&id));
         response.deleted_tenants = wire.absent_tenants.iter().filter(is_deleted).cloned().collect();
         let report = convert::report_from_wire(report);
-        // A node of an earlier release could not read these statistics.
+        // Record growth only from cluster version 0.3, because a node of an earlier release cannot read these
+        // statistics.
         if group.primary == agent && state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_3 {
             let placed = state.placed.get(&group.name).into_iter().flatten();
             let limited = placed.filter(|id| state.tenant_limits.contains_key(*id));

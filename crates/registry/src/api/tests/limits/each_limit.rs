@@ -1,4 +1,4 @@
-//! Each limit rejects the excess with an error that gives the limit's name and a retry delay.
+//! A call that exceeds a limit gets an error with the limit's name and a retry delay.
 
 use std::pin::Pin;
 
@@ -25,7 +25,7 @@ const ANN: &str = ADMIN;
 /// Exceeds one limit, and returns the error.
 type ExceedLimit = for<'a> fn(&'a TestNode) -> Pin<Box<dyn Future<Output = Status> + 'a>>;
 
-/// A call whose request body never ends, so it stays in progress until this is dropped.
+/// A call whose request body never ends. The call stays in progress until this value is dropped.
 struct PendingCall {
     _task: tokio::task::JoinHandle<Result<(), Status>>,
     _body: mpsc::Sender<v1::ResolveRequest>,
@@ -98,7 +98,7 @@ async fn service(world: &TestNode, name: &str) -> Channel {
     enrol(world, v1::Role::Service, name, &[]).await
 }
 
-/// Opens a session that stays open, because its first message is never sent.
+/// Opens a session and never sends its first message, so that the session stays open.
 async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Status> {
     let (up, requests) = mpsc::channel(1);
     tokio::spawn(async move { up.closed().await });
@@ -106,7 +106,7 @@ async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Sta
     Ok(agent.session(ReceiverStream::new(requests)).await?.into_inner())
 }
 
-/// Returns the error that the second of two connections gets from the connection limit.
+/// Opens two connections, and returns the error with which a connection limit rejects the second.
 async fn second_connection(first: Channel, second: Channel) -> Status {
     regions(first.clone()).await.unwrap();
     let refused = regions(second).await.unwrap_err();
@@ -116,7 +116,7 @@ async fn second_connection(first: Channel, second: Channel) -> Status {
 
 fn of(limits: impl FnOnce(&mut Limits)) -> Limits {
     let mut own = Limits {
-        // The tests keep calls open with bodies that never end.
+        // Use a long timeout, because the tests keep calls open by never finishing their request bodies.
         request_ms: 60_000,
         ..Limits::default()
     };

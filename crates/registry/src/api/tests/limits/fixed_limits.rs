@@ -1,4 +1,4 @@
-//! The limits page states the values of the constants that enforce the limits.
+//! Checks that the fixed limits in docs/reference/limits.md match the constants in the code.
 
 use reeve_convert as convert;
 use reeve_domain::backup::{self, policy, restore, store};

@@ -64,7 +64,7 @@ impl RawCall {
         RawCall { body, ended }
     }
 
-    /// Announces a message, and sends only the beginning of it.
+    /// Sends the length prefix for a message of `announced` bytes, but only the first `sent` bytes of the message.
     pub(crate) async fn announce(channel: Channel, path: &str, announced: usize, sent: usize) -> RawCall {
         let raw = RawCall::begin(channel, path).await;
         let mut chunk = vec![0];
@@ -94,7 +94,8 @@ fn limit(status: &Status) -> String {
     details.metadata["limit"].clone()
 }
 
-/// Retries until a request of half the byte limit is admitted, however slowly this machine sends it.
+/// Checks that the node admits a request of `HALF` bytes. Retries if the request times out, which can happen on a slow
+/// machine.
 async fn wait_for_capacity(channel: Channel) {
     loop {
         let request =
@@ -184,7 +185,7 @@ async fn an_unauthenticated_caller_has_a_small_size_limit() {
     };
     let mut announced = RawCall::announce(nobody.clone(), ENROLL, 65_537, 0).await;
     assert_refusal(&announced.status().await);
-    // Many short messages count as much as one long one.
+    // The limit applies to the whole body, so many short messages also exceed it.
     let mut many = RawCall::begin(nobody, ENROLL).await;
     let short = [0, 0, 0, 0, 2, 10, 0];
     many.body.send(Bytes::from(short.repeat(10_000))).await.unwrap();

@@ -1,4 +1,4 @@
-//! A flood of calls from services blocks no agent heartbeat, certificate renewal or probe.
+//! A flood of calls from services does not block agents' heartbeats, certificate renewals or health probes.
 
 use reeve_proto::error::info;
 use reeve_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -17,8 +17,8 @@ use crate::config::Limits;
 
 const MOST: usize = 1 << 20;
 
-/// A node that allows one call at a time. A slow request holds that call's permit, and uses nearly the whole limit on
-/// request bytes.
+/// A node that allows one call at a time. A slow request holds the only call permit, and uses up nearly all of
+/// `request_bytes_total`.
 async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let world = TestNode::with_limits(Limits {
         calls: 1,
@@ -31,7 +31,7 @@ async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let agent = join_agent(&world, "vn-1").await;
     let hand = FakeAgent::dial(agent.clone()).await;
     let path = "/reeve.v1.ResolverService/Resolve";
-    // Later calls on the same connection arrive after the slow one.
+    // Use one connection, so that the calls below reach the node after the slow request.
     let channel = world.channel_as(ADMIN);
     let slow = RawCall::announce(channel.clone(), path, MOST, MOST - 100).await;
     loop {

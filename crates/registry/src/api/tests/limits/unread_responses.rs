@@ -1,4 +1,4 @@
-//! Unread responses use only their own caller's share, and only until a timeout.
+//! A response that the caller does not read counts only against that caller's limits, and only until a timeout.
 
 use std::time::Instant;
 
@@ -26,7 +26,7 @@ fn batch() -> v1::BatchResolveRequest {
     v1::BatchResolveRequest { claims: claims.collect(), ..Default::default() }
 }
 
-/// Sends a request and leaves the response unread. Only its first bytes fit in the window.
+/// Sends a request and leaves the response unread. Only the response's first bytes fit in the HTTP/2 window.
 async fn leave<Q, A>(channel: &Channel, path: &'static str, question: Q) -> Result<Streaming<A>, Status>
 where
     Q: Message + 'static,
@@ -61,8 +61,8 @@ async fn read(channel: Channel) -> Result<usize, Status> {
     Ok(answer.into_inner().items.len())
 }
 
-/// Two responses fit in a caller's share of bytes. The third is rejected before it is built, or as soon as its size is
-/// known.
+/// Two responses fit in a caller's share of bytes. Depending on the size of the share, the third response is rejected
+/// either before it is built or as soon as its size is known.
 #[tokio::test]
 async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
@@ -78,7 +78,7 @@ async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
         is_refused(&refused.expect_err("unread responses were not counted"), EACH);
         assert_eq!(read(other).await.unwrap(), REQUESTS, "another principal has its own share");
 
-        // Reading a response frees its bytes, and so does ending the call.
+        // A response's bytes are freed when the client reads the response or ends the call.
         let first = unread.remove(0).message().await.unwrap().unwrap();
         assert_eq!(first.items.len(), REQUESTS);
         wait_for_capacity(&stuck).await;
@@ -137,7 +137,8 @@ fn is_refused(refused: &Status, limit: &str) {
     assert!(details.retry_after.is_some_and(|after| !after.is_zero()));
 }
 
-/// Retries until a read succeeds, because the node frees capacity a moment after the client does.
+/// Retries until a read succeeds. The node frees capacity only a moment after the client has read or dropped a
+/// response.
 async fn wait_for_capacity(channel: &Channel) {
     let begun = Instant::now();
     while let Err(refused) = read(channel.clone()).await {

@@ -7,7 +7,7 @@ use crate::api::Options;
 use crate::api::tests::dry_run::dry_run_then_apply;
 use crate::api::tests::services::identity::{Web, api_token};
 
-/// The id of the approval that a call waits for.
+/// Asserts that a call failed because it needs approval, and returns the approval's id.
 pub(super) fn pending<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
     let status = result.unwrap_err();
     assert_eq!(reason(&status), "APPROVAL_REQUIRED", "{status:?}");
@@ -127,7 +127,7 @@ async fn removing_a_policy_can_need_a_second_admin() {
 }
 
 #[tokio::test]
-async fn an_approval_does_not_remove_a_label_that_was_added_after_it() {
+async fn an_approved_label_change_needs_a_new_approval_if_a_label_was_added_since() {
     let fleet = Fleet::start().await;
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     fleet.apply("two", &needs_approval("tenant.delete")).await;

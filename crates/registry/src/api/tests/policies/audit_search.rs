@@ -34,7 +34,8 @@ impl<'a> Member<'a> {
         format!("spiffe://hospital/agent/{}", self.name)
     }
 
-    /// Signs the next segment, with one record: a tenant's table was dropped `days_ago` days ago.
+    /// Builds and signs the next segment. Its only record reports that a tenant's table was dropped `days_ago` days
+    /// ago.
     fn seal(&mut self, slug: &str, table: &str, days_ago: u64) -> v1::AuditSegment {
         let now = controllers::wall();
         let record = v1::DatabaseAuditRecord {
@@ -89,7 +90,7 @@ fn drops(tenant: &str) -> v1::ListAuditEventsRequest {
     v1::ListAuditEventsRequest { tenant: tenant.into(), action: "drop".into(), ..Default::default() }
 }
 
-/// The events of all pages of a search, and what the search could not cover.
+/// Returns the events of all pages of a search, and the `not_searched` notes, which describe gaps in the result.
 async fn search(
     who: &Channel,
     mut request: v1::ListAuditEventsRequest,
@@ -107,7 +108,7 @@ async fn search(
     }
 }
 
-/// The tables that a search finds. A `?` marks those whose records are not stored yet.
+/// The tables that a search finds. A `?` marks a table whose audit record is not stored yet.
 async fn tables(who: &Channel, request: v1::ListAuditEventsRequest) -> (String, String) {
     let (events, missing) = search(who, request).await.unwrap();
     let table =
@@ -124,7 +125,7 @@ fn files(folder: PathBuf) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twice() {
+async fn segments_are_acknowledged_only_when_stored_and_a_new_leader_does_not_store_them_again() {
     let fleet = Fleet::start().await;
     let (mut member, node) = (Member::new(&fleet, "vn-1"), &fleet.world.node);
     let all: Vec<_> = (1..=9).map(|n| member.seal("prod", &format!("t{n}"), 10 - n)).collect();
@@ -157,8 +158,8 @@ async fn only_stored_segments_are_acknowledged_and_a_new_leader_stores_none_twic
     assert!(known.breaks[&name].detail.starts_with("segments 7 to 8 "), "{known:?}");
     assert_eq!((known.members[&name].entry, known.members[&name].sequence), (7, 9));
 
-    // First the agent's folder is restored from a copy, which repeats a sequence number. Then the folder is lost, which
-    // starts a new chain.
+    // First the agent's folder is restored from a copy, so the agent repeats a sequence number. Then the folder is
+    // lost, so the agent starts a new chain.
     for (sequence, chain_id, expected) in [(8, "a", "does not follow"), (0, "b", "new chain")] {
         (member.head.sequence, member.head.chain_id) = (sequence, chain_id.repeat(32));
         store(&successor, "vn-1", &[member.seal("prod", "other", 0)]).await;

@@ -6,7 +6,7 @@ use reeve_proto::{Rpc, codec::Protobuf};
 
 use super::*;
 
-/// Makes a call with the fields of a JSON object, and a new request id if it takes one.
+/// Makes a call with the fields of a JSON object. Sets a new `request_id` if the request has that field.
 pub(in crate::api::tests) async fn call(
     who: &Channel,
     rpc: Rpc,
@@ -107,8 +107,8 @@ async fn a_call_is_refused_if_a_policy_forbids_any_action_that_it_implies() {
     fleet.apply("p", &forbid_on_prod("key.export").replace(IS_PROD, "true")).await;
     assert_refused(send(&fleet.admin, Rpc::KeyExportKeyRing, ()).await, "p");
 
-    // Calls still work if they do not touch the protected tenant, or if the policy still applies to that tenant
-    // afterwards.
+    // A call is allowed if it does not affect the protected tenant. A label change is allowed if the policy still
+    // protects the tenant afterwards.
     fleet.apply("p", &forbid_on_prod("credential.read")).await;
     enrol(&fleet.world, v1::Role::Service, "of-dev", &["dev"]).await;
     let more = labels("prod").into_iter().chain([("tier".to_owned(), "gold".to_owned())]);

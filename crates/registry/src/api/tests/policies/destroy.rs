@@ -1,4 +1,4 @@
-//! The guide's policy for production requires approval for every call that can lose data, and for no other.
+//! The `production` policy in docs/guides/policies.md requires approval for exactly those calls that can lose data.
 
 use reeve_proto::v1::migration_service_client::MigrationServiceClient;
 use reeve_proto::v1::schema_service_client::SchemaServiceClient;

@@ -20,7 +20,8 @@ pub(super) fn text(name: &str) -> &'static str {
 async fn each_example_decides_as_described() {
     let fleet = Fleet::start().await;
     fleet.person(v1::Role::Admin, "vera").await;
-    // The policy, the action, the tenant, the caller's group, address or sign-in age, and the expected decision.
+    // The columns are: policy, action, tenant, a fact about the caller, and expected decision. The fact is a group,
+    // an IP address, or the age of the sign-in in seconds.
     let cases = [
         ("production", "tenant.restore", "prod", "", ApprovalRequired),
         ("production", "tenant.export", "prod", "", ApprovalRequired),

@@ -1,4 +1,4 @@
-//! Policies, approvals and the audit of refusals, through the API of one node.
+//! Tests of policies, approvals and the audit records of refused calls, through the API of one node.
 
 mod approvals;
 mod audit_search;
@@ -24,7 +24,7 @@ use super::*;
 
 const IS_PROD: &str = r#"resource.labels.contains("env=prod")"#;
 
-/// A node with the tenants `prod`, labelled env=prod, and `dev`, both on group vn-1.
+/// A node with two tenants on group vn-1: `prod` (labelled env=prod) and `dev` (labelled env=dev).
 struct Fleet {
     world: TestNode,
     agent: FakeAgent,
@@ -120,7 +120,7 @@ fn metadata(status: &Status, key: &str) -> String {
     found.unwrap_or_else(|| panic!("no {key} in {status:?}"))
 }
 
-/// Asserts that this policy refused the call, and that the message names it.
+/// Asserts that this policy refused the call, and that the message names the policy.
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, policy: &str) {
     let status = result.unwrap_err();

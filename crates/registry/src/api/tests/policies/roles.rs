@@ -1,4 +1,4 @@
-//! Every role makes every call, over gRPC and over REST, and is refused exactly where `permissions.txt` says.
+//! Makes every call with every role, over gRPC and over REST. The refusals must match `permissions.txt` exactly.
 
 use axum::body::Body;
 use axum::extract::ConnectInfo;
@@ -47,8 +47,8 @@ async fn grpc_follows_the_permissions_table_with_and_without_policies() {
             for (role, channel) in &callers {
                 let is_allowed = may_call(*role, rpc);
                 let mut results = vec![("an empty request", send(channel, rpc, ()).await)];
-                // Send the sample only where it must be refused. A sample that succeeded could change the node or the
-                // caller's own access.
+                // Send the RPC's sample request only if a refusal is expected. If the request succeeded, it could
+                // change the node or the caller's own access.
                 if !is_allowed && let Some(sample) = samples::message(rpc) {
                     results.push(("the sample", send(channel, rpc, sample).await));
                 }
@@ -101,7 +101,7 @@ fn routes() -> Vec<Route> {
 
 /// The fields of the RPC's sample that the OpenAPI operation requires.
 fn body_of(rpc: Rpc, operation: &Value) -> String {
-    // This route requires no particular field, but refuses a body without any.
+    // This route requires no particular field, but the body must have at least one field.
     if rpc == Rpc::TenantUpdateTenant {
         return r#"{"labels":{}}"#.to_owned();
     }
@@ -114,7 +114,7 @@ fn body_of(rpc: Rpc, operation: &Value) -> String {
     body.to_string()
 }
 
-/// The samples write `perServer` where REST has `per_server`.
+/// Converts a sample's keys to the spelling that REST uses, such as `perServer` to `per_server`.
 fn with_snake_case_keys(json: &Value) -> Value {
     match json {
         Value::Array(items) => Value::Array(items.iter().map(with_snake_case_keys).collect()),
@@ -161,7 +161,7 @@ async fn rest_follows_the_permissions_table() {
                 .body(Body::from(body.clone()));
             let response = rest.call(request.unwrap()).await.unwrap();
             let status = response.status();
-            // Read only the body of an error, because a stream may never end.
+            // Read the body only for an error, because a successful response may be a stream that never ends.
             let mut text = String::new();
             if !status.is_success() {
                 let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();

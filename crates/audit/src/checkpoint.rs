@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const VERSION: u32 = 1;
 /// The shard of the records that belong to no tenant.
 pub(crate) const FLEET: &str = "fleet";
-/// The prefix of the signed bytes, before the JSON.
+/// The signature covers this prefix followed by the JSON.
 const CONTEXT: &[u8] = b"reeve audit checkpoint\n";
 
 /// A hash or a public key, written as 64 hex digits.
@@ -26,13 +26,13 @@ pub struct Checkpoint {
     pub version: u32,
     /// Counts from 1 without gaps, even across restores of the registry.
     pub number: u64,
-    /// The hash of the checkpoint before it. Zeros in the first.
+    /// The hash of the previous checkpoint. It is all zeros in the first checkpoint.
     pub previous: Hex,
     pub cluster: String,
     pub cluster_id: String,
     pub time_ms: u64,
     pub revision: u64,
-    /// The public key that verifies it.
+    /// The public key that verifies this checkpoint's signature.
     pub key: Hex,
     pub retention_days: u32,
     pub expiry: Expiry,
@@ -44,7 +44,7 @@ pub struct Checkpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expiry {
-    /// The records that checkpoints up to this number cover may be removed.
+    /// A checkpoint number. Records may be removed if this checkpoint or an earlier one covers them.
     pub through: u64,
     /// For each shard under a legal hold, a lower number that applies instead of `through`.
     pub held: BTreeMap<String, u64>,
@@ -68,7 +68,7 @@ pub struct MemberHead {
     pub hash: Hex,
 }
 
-/// A checkpoint with a valid signature by the key that it names. Whether that key is trusted has not been checked.
+/// A checkpoint whose signature is valid for the key in its `key` field. That key is not necessarily trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
     pub checkpoint: Checkpoint,
@@ -116,7 +116,7 @@ impl Signed {
         let (json, written) = lines.ok_or(MALFORMED)?;
         let Versioned { version } = serde_json::from_str(json).map_err(|_| MALFORMED)?;
         if version != VERSION {
-            return Err(format!("it is of version {version}; this program reads version {VERSION}"));
+            return Err(format!("its format version is {version}; this program reads version {VERSION}"));
         }
         let checkpoint: Checkpoint = serde_json::from_str(json).map_err(|_| MALFORMED)?;
         let signature = hex::decode(written).unwrap_or_default();
@@ -130,8 +130,9 @@ impl Signed {
 }
 
 impl Expiry {
-    /// This shard's records may have been removed up to the returned checkpoint. The shard `""` stands for a PostgreSQL
-    /// server's records that belong to no tenant. Those expire with the fleet's records.
+    /// Returns the number of the checkpoint up to which this shard's records may have been removed.
+    ///
+    /// Pass `""` for a PostgreSQL server's records that belong to no tenant. They expire with the fleet's records.
     pub fn of(&self, shard: &str) -> u64 {
         let shard = if shard.is_empty() { FLEET } else { shard };
         self.held.get(shard).copied().unwrap_or(self.through)

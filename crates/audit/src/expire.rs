@@ -1,4 +1,4 @@
-//! Removes from a store the records that a signed checkpoint has declared expired. Checkpoints are never removed.
+//! Removes records from a store once a signed checkpoint has declared them expired. Checkpoints are never removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,8 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
 struct Sweep<'a> {
     newest: &'a Checkpoint,
     is_held: IsHeld<'a>,
-    /// The last entry that a checkpoint covers, by checkpoint number and member. An entry is the object that describes
-    /// one of a member's segments, and lists its parts.
+    /// Maps a checkpoint number and a member to the member's last entry that the checkpoint covers. An entry is a
+    /// stored object that describes one segment and lists the segment's parts.
     last_entries: BTreeMap<(u64, String), u64>,
     removed: u64,
 }
@@ -98,8 +98,9 @@ impl Sweep<'_> {
                     }
                 }
             }
-            // Keep all entries during any legal hold, because their chain links the held tenant's parts to a signed
-            // head. A hold on any tenant also applies to the shard `FLEET`.
+            // Keep all entries while any tenant is under a legal hold. The chain of entries is needed to link that
+            // tenant's parts to a signed head. It is enough to check the shard `FLEET`, because a hold on any tenant
+            // also applies to that shard.
             if !is_needed && self.has_expired(FLEET, member.as_str(), entry) {
                 self.delete(store, &name).await?;
             }

@@ -1,10 +1,10 @@
-//! The canonical format of one line of an audit export, and of the registry's records in the store.
+//! The canonical line format of an audit export. The registry's records in the audit store have the same format.
 //!
 //! ```text
 //! {"shard":"fleet","sequence":1,"canonical":"…","leaf":"…","previous":"…","chain":"…"}     a record
 //! {"head":{"shard":"fleet","sequence":1,"chain":"…"}}                                        a shard's end
 //! ```
-//! A line has exactly one spelling, so that no byte of a file can change unnoticed.
+//! The parser accepts exactly one way of formatting each line, so that no byte of a file can change unnoticed.
 
 use reeve_domain::audit::{Head, Record};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Names, lists and reads the objects of checkpoints and of the registry's records.
+//! Functions to name, list and read the stored objects that hold checkpoints and the registry's records.
 //!
 //! ```text
 //! audit/checkpoints/NUMBER.v1
@@ -25,9 +25,10 @@ pub const CHECKPOINTS: &str = "audit/checkpoints";
 pub const RECORDS: &str = "audit/registry";
 /// The number of concurrent requests to a store.
 pub(crate) const PARALLEL: usize = 16;
-/// Reeve writes no object this large. A larger one is read as empty, so it counts as altered and cannot exhaust memory.
+/// Reeve never writes an object this large. `read` returns a larger object as empty, so that it cannot exhaust memory.
+/// Verification then reports the object as altered.
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
-/// Larger numbers have more digits, so their names would not sort in order.
+/// The largest number that fits in the 12 digits of an object's name. A name with more digits would sort out of order.
 const NUMBER_MAX: u64 = 999_999_999_999;
 /// The latest time that fits in a part's name.
 const TIME_MAX: Stamp = Stamp(9_999_999_999_999);
@@ -47,13 +48,13 @@ pub(crate) fn records(number: u64, first: &Record, last: &Record) -> String {
     format!("{RECORDS}/{number:012}/{shard}.{sequence:012}.{hash}.jsonl")
 }
 
-/// The checkpoint's number and the shard.
+/// Extracts the checkpoint number and the shard from the name of an object that holds records.
 pub(crate) fn parse_records(name: &str) -> Option<(u64, &str)> {
     let (number, file) = name.strip_prefix(RECORDS)?.strip_prefix('/')?.split_once('/')?;
     Some((number.parse().ok()?, file.strip_suffix(".jsonl")?.split_once('.')?.0))
 }
 
-/// The member and the entry's number.
+/// Extracts the member and the entry number from the name of a segment's entry.
 pub(crate) fn parse_entry(name: &str) -> Option<(Name, u64)> {
     let mut parts = name.strip_suffix(".v1")?.rsplit('/');
     let (entry, member) = (parts.next()?.parse().ok()?, Name::parse(parts.next()?).ok()?);
@@ -68,8 +69,10 @@ pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
     audit_segment::check(&segment, None).map_err(|error| error.to_string())
 }
 
-/// Whether the registry could have stored this part under this name. A name without a tenant fits a part of any tenant:
-/// the registry leaves the tenant out of the name if the member was not allowed to report on that tenant.
+/// Whether the registry could have stored this part under this name.
+///
+/// The registry leaves the tenant out of the name if the member was not allowed to report on that tenant. A name
+/// without a tenant is therefore accepted for any tenant's part.
 pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
     let last = stamp(part.last_time).min(TIME_MAX);
     (name.first, name.last) == (stamp(part.first_time).min(last), last)
@@ -88,7 +91,7 @@ pub(crate) async fn list(store: &Store, folder: &str) -> Result<BTreeSet<String>
     Ok(names)
 }
 
-/// An object, if it exists.
+/// Reads an object. Returns `None` if it does not exist.
 pub async fn read(store: &Store, name: &str) -> Result<Option<Bytes>, StoreError> {
     match store.objects().get(&store.path(name)).await {
         Ok(object) if object.meta.size > OBJECT_BYTES_MAX => Ok(Some(Bytes::new())),

@@ -1,7 +1,8 @@
 //! Copies the registry's new records to the store, and then writes the checkpoint that covers them.
 //!
-//! The point to resume from is read from the store, not from State. Another leader may have written a checkpoint and
-//! failed to record it, and a restored registry has forgotten its latest checkpoints.
+//! The writer finds the previous checkpoint in the store, because State can be out of date. Another leader may have
+//! written a checkpoint and failed to record it in State. The State of a restored registry also lacks the checkpoints
+//! that were written after the backup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +18,14 @@ use crate::checkpoint::{Checkpoint, Expiry, FLEET, Hex, MemberHead, ShardHead, S
 use crate::line::Line;
 use crate::objects::{self, PARALLEL};
 
-/// Records in one object.
+/// The maximum number of records in one object.
 const RECORDS_MAX: u64 = 1_000;
-/// The most checkpoints that expire in one step. It bounds the work after the retention was shortened.
+/// A new checkpoint expires the records of at most this many old checkpoints. This limits the work after the retention
+/// period has been shortened.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
-/// Reads up to a given number of a shard's records, starting at a sequence. It may block.
+/// Reads a shard's records. The arguments are the shard, the first sequence number and the maximum count. The function
+/// may block.
 pub type Archive = Arc<dyn Fn(&str, u64, usize) -> Result<Vec<Record>, String> + Send + Sync>;
 
 /// Writes one checkpoint.
@@ -37,7 +40,8 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Reads the store's newest checkpoints. Read State after this call, so that State is not older than they are.
+    /// Reads the store's newest checkpoints. The caller must read State after this call, so that State is at least as
+    /// recent as those checkpoints.
     pub async fn open(store: &'a Store, signer: &'a Signer) -> Result<Writer<'a>, StoreError> {
         let names = objects::list(store, objects::CHECKPOINTS).await?;
         let numbers: BTreeSet<u64> =
@@ -55,7 +59,8 @@ impl<'a> Writer<'a> {
         Ok(Writer { store, signer, numbers, newest: newest.unwrap_or_default(), base })
     }
 
-    /// Writes the checkpoint of this State. The records of the `held` tenants do not expire with it.
+    /// Writes a checkpoint of `state`. The `held` tenants are under a legal hold, so this checkpoint does not expire
+    /// any of their records.
     pub async fn write(
         self,
         state: &State,
@@ -139,7 +144,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// The fleet's records can be about any tenant, so any legal hold protects them too.
+/// Returns the shards that are protected by legal holds on `tenants`. Any hold also protects the fleet's shard,
+/// because the fleet's records can be about any tenant.
 pub fn held_shards(tenants: &BTreeSet<TenantId>) -> BTreeSet<String> {
     let fleet = (!tenants.is_empty()).then(|| FLEET.to_owned());
     tenants.iter().map(ToString::to_string).chain(fleet).collect()
@@ -156,7 +162,7 @@ fn own(bytes: &[u8], number: u64, key: Hex) -> Option<Checkpoint> {
     ((checkpoint.number, checkpoint.key) == (number, key)).then_some(checkpoint)
 }
 
-/// Where the objects of one checkpoint go.
+/// Writes the objects of one checkpoint to the store.
 struct Target<'a> {
     store: &'a Store,
     archive: Archive,

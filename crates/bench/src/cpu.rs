@@ -1,4 +1,4 @@
-//! Reads the CPU time of processes, to measure what a call costs the nodes.
+//! Reads the CPU time of processes, to measure how much CPU time the nodes spend per call.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub fn used_by(pids: &[i32]) -> Result<Duration> {
     pids.iter().map(|pid| used(*pid)).sum()
 }
 
-/// Adds the 14th and 15th fields. The 2nd is the command name in parentheses, which may contain any character.
+/// Adds the user and kernel times, which are fields 14 and 15 of `/proc/PID/stat`. Fields are counted from the last
+/// `)`, because field 2 is the command name in parentheses and may contain any character.
 fn parse(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// The longest time between two acknowledgements; none when there were fewer than two.
+/// The longest time between two consecutive acknowledgements. Returns `None` if there are fewer than two.
 pub fn longest(mut acknowledged: Vec<Duration>) -> Option<Duration> {
     acknowledged.sort_unstable();
     acknowledged.windows(2).map(|two| two[1] - two[0]).max()
 }
 
-/// A quantile by nearest rank. With few values, p99 is the largest one.
+/// Computes a quantile by the nearest-rank method. If there are only a few values, p99 is the largest value.
 pub fn quantile(values: &[f64], part: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);

@@ -1,4 +1,5 @@
-//! Compares Reeve with its peer round by round, because the machine's speed varies over time.
+//! Compares Reeve with a peer, which is a baseline such as etcd. Only values from the same round are compared, because
+//! the machine's speed varies over time.
 
 use std::collections::BTreeMap;
 
@@ -31,10 +32,10 @@ impl Samples {
 /// A comparison of Reeve with its peer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
-    /// Medians over the rounds.
+    /// The median of Reeve's values over all rounds. `peer` is the median of the peer's values.
     pub ours: f64,
     pub peer: f64,
-    /// The median of the rounds' ratios; not the ratio of the medians.
+    /// The median of the per-round ratios. It can differ from `ours / peer`.
     pub ratio: f64,
     /// The lowest and the highest ratio of any round.
     pub range: [f64; 2],
@@ -58,7 +59,7 @@ impl Rounds {
 }
 
 impl Comparison {
-    /// Pairs the rounds in their order.
+    /// Compares each value in `ours` with the value at the same index in `peer`.
     pub fn of(ours: &[f64], peer: &[f64]) -> Result<Comparison> {
         ensure!(
             !ours.is_empty() && ours.len() == peer.len(),
@@ -81,7 +82,8 @@ impl Comparison {
     }
 }
 
-/// Raises a value to the measurement's resolution, because ratios of smaller values are meaningless.
+/// Returns `value`, or `floor` if `value` is smaller. `floor` is the measurement's resolution, below which ratios are
+/// meaningless.
 pub fn no_finer_than(floor: f64, value: f64) -> f64 {
     value.max(floor)
 }

@@ -24,7 +24,8 @@ fn parse(status: &str, field: &str) -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// The value of the metric that has `label` as a label value; 0 if there is none.
+/// Returns the value of the metric `name`, from the first series in which a label has the value `label`. Returns 0 if
+/// there is no such series.
 pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     let quoted = format!("\"{label}\"");
     let mut lines = page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
@@ -35,7 +36,7 @@ pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     value.unwrap_or_default()
 }
 
-/// The value of a metric without labels; 0 if there is none.
+/// Returns the value of a metric without labels, or 0 if the page lacks the metric.
 pub fn gauge(page: &str, name: &str) -> f64 {
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok();
     page.lines().find_map(value).unwrap_or_default()

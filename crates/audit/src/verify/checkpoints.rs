@@ -15,13 +15,15 @@ use crate::objects::{self, PARALLEL};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// The heads that the checkpoints sign. Each comes with the number of the checkpoint in which it changed.
+/// The signed heads of every shard and member. Each head is paired with the number of the checkpoint that introduced
+/// it.
 #[derive(Default)]
 pub(super) struct History {
     pub shards: BTreeMap<String, Vec<(u64, Head)>>,
     pub members: BTreeMap<String, Vec<(u64, MemberHead)>>,
     pub expiry: Expiry,
-    /// The checkpoints that have a new cluster id.
+    /// The checkpoints whose cluster id differs from that of the previous checkpoint, because the registry was
+    /// restored.
     pub restores: BTreeSet<u64>,
     /// Each checkpoint's time, made non-decreasing so that a backdated checkpoint cannot justify an early expiry.
     times: BTreeMap<u64, u64>,
@@ -110,7 +112,7 @@ impl History {
         for shard in checkpoint.shards.keys() {
             self.shards.entry(shard.clone()).or_default();
         }
-        // A shard that is no longer listed counts as empty again.
+        // If this checkpoint omits a shard that an earlier checkpoint listed, treat the shard as empty.
         for (shard, heads) in &mut self.shards {
             let head = Head::from(checkpoint.shards.get(shard).copied().unwrap_or_default());
             if heads.last().is_none_or(|(_, before)| *before != head) {
@@ -125,8 +127,8 @@ impl History {
         }
     }
 
-    /// Checks that no records expired too early. It uses the auditor's own retention period, because an attacker in the
-    /// registry could sign checkpoints with a shorter period.
+    /// Checks that no records expired too early. The check uses the retention period that the auditor gave, not the
+    /// period in the checkpoints. An attacker who controls the registry could sign checkpoints with a shorter period.
     fn check_expiry(&self, trust: &Trust, now: Stamp, report: &mut Report) {
         let through = self.expiry.held.values().copied().fold(self.expiry.through, u64::max);
         if through == 0 {
@@ -135,7 +137,7 @@ impl History {
         let signed = self.times.range(through..).next();
         let signed = signed.map_or(now, |(_, time)| Stamp(*time));
         let expired =
-            format!("the records up to checkpoint {through} of {} have expired", layout::day(signed));
+            format!("the records up to checkpoint {through} (dated {}) have expired", layout::day(signed));
         let days = trust.retention_days;
         match now.millis_since(signed) >= u64::from(days) * DAY_MS {
             true => report.notes.push(format!("{expired}, unless a legal hold protected them")),

@@ -1,4 +1,5 @@
-//! Verifies members' segments: that they form the signed chains, and that each part is there and unchanged.
+//! Verifies that each member's segments form the chain that the checkpoints sign, and that every part of a segment is
+//! present and unchanged.
 //!
 //! The certificates in the segments are not checked against a trusted root. That is unnecessary, because a checkpoint
 //! signs the head of each chain, and the head's hash covers all earlier segments.
@@ -16,7 +17,7 @@ use super::{Kind, Object, Report, Trust, list, range};
 use crate::checkpoint::{Expiry, FLEET, MemberHead};
 use crate::objects::{self, PARALLEL};
 
-/// The objects of parts, by their ids.
+/// Maps the id of a segment's part to the stored objects that hold the part.
 type Parts<'a> = HashMap<String, Vec<(PartName, &'a Object<'a>)>>;
 
 pub(super) async fn verify(
@@ -61,7 +62,7 @@ pub(super) async fn verify(
     if report.segments > 0 {
         report.not_checked.push(format!(
             "the last {} bytes of each object in {} and {}, which only the registry can check; \
-             `reeve audit search` skips an object with a warning if those bytes were altered",
+             if those bytes were altered, `reeve audit search` warns and skips the object",
             layout::TAG_BYTES,
             layout::DAYS,
             layout::MEMBERS
@@ -82,8 +83,9 @@ struct Chain<'a> {
     heads: BTreeMap<u64, Vec<(u64, &'a MemberHead)>>,
     /// Maps an entry number to the first checkpoint that covers all entries up to it.
     covered: BTreeMap<u64, u64>,
-    /// The last entry that may have expired, and the last that is signed.
+    /// The number of the last entry that may have expired.
     expired: u64,
+    /// The number of the last entry that a checkpoint signs.
     last: u64,
     expiry: &'a Expiry,
     parts: &'a Parts<'a>,
@@ -154,7 +156,7 @@ impl<'a> Chain<'a> {
         Ok(())
     }
 
-    /// Checks an entry and its parts. `None` if the entry is unreadable.
+    /// Checks an entry and its parts. Returns `None` if the entry is unreadable.
     async fn check(
         &self,
         entry: u64,
@@ -206,7 +208,8 @@ impl<'a> Chain<'a> {
         Ok(Some(segment))
     }
 
-    /// Checks that a segment follows `before`, which is `None` for the first entry and after an unreadable one.
+    /// Checks that a segment follows the previous segment's head, `before`. `before` is `None` if this is the first
+    /// entry, or if the previous entry is unreadable.
     fn check_link(&self, entry: u64, segment: &Checked, before: Option<&Head>, report: &mut Report) {
         let (member, starts) = (self.member, segment.header.sequence == 1);
         match before {

@@ -1,4 +1,4 @@
-//! Verifies an audit store without the registry: its checkpoints, and all records that they cover.
+//! Verifies an audit store's checkpoints and all records that they cover. It does not need the registry.
 
 mod checkpoints;
 mod members;
@@ -14,37 +14,37 @@ use serde::Serialize;
 use crate::checkpoint::{Hex, Signed};
 use crate::objects;
 
-/// What the auditor knows independently of the store.
+/// The auditor's own inputs to a verification. They are trusted because they do not come from the store.
 #[derive(Clone, Debug, Default)]
 pub struct Trust {
     /// The keys that may have signed checkpoints. If empty, any key is accepted.
     pub keys: Vec<Hex>,
     /// The auditor's own copy of an earlier checkpoint.
     pub checkpoint: Option<Signed>,
-    /// The checkpoints whose forks and gaps have been explained.
+    /// The numbers of the checkpoints at which the auditor accepts a fork or a gap, because its cause is known.
     pub accepted: BTreeSet<u64>,
     /// Records younger than this must not have expired.
     pub retention_days: u32,
-    /// The members whose records are verified. `None` means all. An auditor who lacks some regional stores leaves out
-    /// the members that write to them.
+    /// The members whose records are verified. `None` means all. An auditor without access to a regional store leaves
+    /// out the members that write to that store.
     pub members: Option<BTreeSet<String>>,
 }
 
-/// The result. The store is intact if there are no problems.
+/// The result of a verification. The store is intact if `problems` is empty.
 #[derive(Debug, Default)]
 pub struct Report {
     pub checkpoints: u64,
     pub newest: Option<Signed>,
-    /// The registry's records that were verified.
+    /// The number of the registry's records that were verified.
     pub records: u64,
     pub segments: u64,
-    /// PostgreSQL's records that were verified.
+    /// The number of PostgreSQL's records that were verified.
     pub database_records: u64,
     pub problems: Vec<Problem>,
-    /// The forks and gaps that [`Trust::accepted`] names.
+    /// The forks and gaps at the checkpoints in [`Trust::accepted`]. They are left out of `problems`.
     pub accepted: Vec<Problem>,
     pub not_checked: Vec<String>,
-    /// Restores and expiries.
+    /// Events that are not problems, such as a restore of the registry or the expiry of records.
     pub notes: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     pub kind: Kind,
-    /// The checkpoint that reveals it, or 0.
+    /// The number of the checkpoint that reveals the problem, or 0 if no checkpoint applies.
     pub checkpoint: u64,
     pub detail: String,
 }
@@ -64,12 +64,12 @@ pub enum Kind {
     Rewritten,
     /// The history ends before the auditor's checkpoint.
     CutOff,
-    /// A key that the auditor did not name signed a checkpoint.
+    /// A checkpoint is signed with a key that the auditor did not list.
     UnknownKey,
     Altered,
     Missing,
     ExpiredEarly,
-    /// A shard does not continue from the checkpoint before.
+    /// A shard's records do not continue from the shard's head in the previous checkpoint.
     Fork,
     /// A member's chain skips segments.
     Gap,
@@ -89,7 +89,7 @@ impl Trust {
                 "that it was not rewritten from its start, forked or cut off (no --checkpoint)".to_owned()
             }
             Some(own) => format!(
-                "that what came after your checkpoint {} was not rewritten or cut off",
+                "that the history after your checkpoint {} was not rewritten or cut off",
                 own.checkpoint.number
             ),
         };
@@ -103,14 +103,16 @@ impl Report {
     }
 }
 
-/// Verifies several stores as one, for a fleet that has regional stores or has changed its store. An error means that
-/// reading failed; findings are in the report.
+/// Verifies the combined content of `stores`. A fleet has several stores if it uses regional stores or has moved to a
+/// new store.
+///
+/// Returns an error only if reading fails. Failed checks are listed in the report.
 pub async fn stores(stores: &[Store], trust: &Trust, now: Stamp) -> Result<Report, StoreError> {
     let mut report = Report { not_checked: trust.not_checked(), ..Report::default() };
     let history = checkpoints::verify(stores, trust, now, &mut report).await?;
     shards::verify(stores, &history, &mut report).await?;
     members::verify(stores, &history, trust, &mut report).await?;
-    // If a folder was unmounted meanwhile, report that as an error instead of as missing objects.
+    // If a store's folder was unmounted during the verification, return an error instead of reporting missing objects.
     for store in stores {
         store.check_in_place().await?;
     }
@@ -130,13 +132,14 @@ struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// `None` if the object was removed after it was listed. Callers treat it as if it had never been listed.
+    /// Returns `None` if the object was removed after it was listed. Callers then act as if it had never been listed.
     async fn read(&self) -> Result<Option<Bytes>, StoreError> {
         objects::read(self.store, &self.name).await
     }
 }
 
-/// The objects below a folder, sorted by name. If several stores have an object of one name, the last store's is used.
+/// Lists the objects below a folder, sorted by name. If several stores have an object with the same name, the object
+/// in the last of those stores is used.
 async fn list<'a>(stores: &'a [Store], folder: &str) -> Result<Vec<Object<'a>>, StoreError> {
     let mut found = BTreeMap::new();
     for store in stores {
@@ -146,7 +149,7 @@ async fn list<'a>(stores: &'a [Store], folder: &str) -> Result<Vec<Object<'a>>, 
     Ok(found.into_iter().map(|(name, store)| Object { store, name }).collect())
 }
 
-/// "checkpoint 3", or "checkpoints 3 to 5".
+/// Formats a range, such as "checkpoint 3" or "checkpoints 3 to 5".
 fn range(noun: &str, first: u64, last: u64) -> String {
     match first == last {
         true => format!("{noun} {first}"),

@@ -1,4 +1,4 @@
-//! Verifies that the registry's records link each signed head to the one before it.
+//! Verifies that the registry's records form an unbroken chain from each signed head of a shard to the next.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -79,8 +79,8 @@ fn head_before(record: &Record) -> Head {
     Head { sequence: record.sequence.saturating_sub(1), chain: record.previous }
 }
 
-/// Walks back from each signed head of a shard until it reaches an earlier signed head. If it reaches any head but the
-/// one signed just before, the shard has forked.
+/// Follows the links back from each signed head of a shard, as far as an earlier signed head. The walk should end at
+/// the head that was signed immediately before. If it ends at another head, the shard has forked.
 fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, report: &mut Report) {
     let (mut signed, mut last) = (HashSet::from([Hash::default()]), Head::default());
     for &(number, head) in history.shards.get(shard).into_iter().flatten() {
@@ -112,7 +112,7 @@ fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, repor
     }
 }
 
-/// Returns the first signed head that the walk reaches, or the sequence of the record that is missing.
+/// Returns the first signed head that the walk reaches. If a record is missing, the error is its sequence number.
 fn walk_back(mut at: Head, signed: &HashSet<Hash>, links: &mut HashMap<Hash, Link>) -> Result<Head, u64> {
     while !signed.contains(&at.chain) {
         let link = links.get_mut(&at.chain);

@@ -1,4 +1,5 @@
-//! Tests that records expire only after the retention period and never under a legal hold, and that the rest verifies.
+//! Tests that records expire only after the retention period, and never under a legal hold. The remaining records must
+//! still pass verification.
 
 use std::fs;
 
@@ -10,7 +11,8 @@ use reeve_storage::store::{Location, S3Settings, Store};
 
 use crate::fixture::{A, B, DAY, Registry, kinds};
 
-/// Writes a checkpoint, and returns how many objects expire with it.
+/// Writes a checkpoint, removes the expired objects, and returns how many were removed. `held_since` lists the shards
+/// that were put under a legal hold after the checkpoint was written.
 async fn expire(registry: &mut Registry, held_since: &[&str]) -> u64 {
     let newest = registry.checkpoint().await.checkpoint;
     let stores = std::slice::from_ref(&registry.store);
@@ -30,7 +32,8 @@ async fn records_expire_after_six_years_unless_they_are_held() {
 
     registry.held.insert(TenantId::parse(A).unwrap());
     registry.now = registry.now.plus_millis(1);
-    // Only the other tenant's first day expires: one object of records, and two parts.
+    // Tenant A is held, so only tenant B's first day expires. That is one object of registry records and two segment
+    // parts.
     assert_eq!(expire(&mut registry, &[]).await, 3);
     assert_eq!((registry.files(&[A]).len(), registry.files(&[B]).len()), (6, 3));
     let report = registry.verify(&trust).await;
@@ -46,7 +49,7 @@ async fn records_expire_after_six_years_unless_they_are_held() {
         fs::write(&file, content).unwrap();
     }
 
-    // A hold that is newer than the checkpoint counts too.
+    // A hold that was placed after the checkpoint also prevents removal.
     registry.held.clear();
     assert_eq!(expire(&mut registry, &[A, "fleet"]).await, 0);
     assert_eq!(expire(&mut registry, &[]).await, 3 + 3 + 2);
@@ -60,7 +63,7 @@ async fn records_expire_after_six_years_unless_they_are_held() {
 }
 
 #[tokio::test]
-async fn a_retention_shorter_than_the_auditors_is_reported() {
+async fn records_that_expire_earlier_than_the_auditor_allows_are_reported() {
     let mut registry = Registry::new();
     let own = registry.day("ann").await;
     registry.day("ann").await;
@@ -73,7 +76,7 @@ async fn a_retention_shorter_than_the_auditors_is_reported() {
 }
 
 #[tokio::test]
-async fn segments_in_a_regions_store_verify_and_expire_by_the_fleets_checkpoints() {
+async fn checkpoints_in_the_fleet_store_verify_and_expire_segments_in_a_regional_store() {
     let mut registry = Registry::new();
     let own = registry.day("ann").await;
     let (fleet, folder) = (registry.store.folder().unwrap().to_owned(), tempfile::tempdir().unwrap());
@@ -91,7 +94,7 @@ async fn segments_in_a_regions_store_verify_and_expire_by_the_fleets_checkpoints
     let newest = registry.checkpoint().await.checkpoint;
     let removed = expire::run(&stores[..1], &newest, &|_| false).await.unwrap();
     assert!(removed > 0, "the registry's records expire from the fleet's store");
-    // Two segments, each with its entry and the parts of two tenants.
+    // Two segments are removed. Each has at least three objects: its entry and one part for each of two tenants.
     assert!(expire::run(&stores, &newest, &|_| false).await.unwrap() >= 6);
     let report = verify::stores(&stores, &trust, registry.now).await.unwrap();
     assert_eq!((kinds(&report), report.segments), (Vec::new(), 0));

@@ -1,4 +1,5 @@
-//! A registry reduced to its audit logs: records, one member's segments, a key, a clock and a store.
+//! A fake registry for tests of the audit log. It has only records, one member's segments, a signing key, a clock and
+//! a store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +27,7 @@ pub const DAY: u64 = 86_400_000;
 pub const A: &str = "t_00000000000a";
 pub const B: &str = "t_00000000000b";
 
-/// A clone is a backup of the registry: it shares the store.
+/// The fake registry. Tests clone it to simulate a backup. The clone uses the same store as the original.
 #[derive(Clone)]
 pub struct Registry {
     pub state: State,
@@ -109,7 +110,7 @@ impl Registry {
         self.records.entry(shard.into()).or_default().push(record);
     }
 
-    /// Stores a segment with one record of the server and of each tenant, as the registry does.
+    /// Stores a segment in the same way as the registry. It has one record for the server and one for each tenant.
     pub async fn segment(&mut self) {
         let record = |tenant: &str| v1::DatabaseAuditRecord {
             time: Some(time::timestamp(self.now)),
@@ -188,7 +189,7 @@ impl Registry {
         verify::stores(stores, trust, self.now).await.unwrap()
     }
 
-    /// The store's files whose paths contain all these texts, in order.
+    /// Returns the store's files whose paths contain all of `texts`, sorted by path.
     pub fn files(&self, texts: &[&str]) -> Vec<PathBuf> {
         let mut files = Vec::new();
         collect(self.folder.path(), &mut files);
@@ -210,7 +211,7 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The kinds of problem, each once.
+/// Returns the distinct kinds of the problems in the report.
 pub fn kinds(report: &Report) -> Vec<Kind> {
     println!("{:#?}\nnot checked: {:#?}", report.problems, report.not_checked);
     let kinds: BTreeSet<Kind> = report.problems.iter().map(|problem| problem.kind).collect();

@@ -1,4 +1,4 @@
-//! Tests of checkpoints, expiry and verification, on folders and on moto's S3.
+//! Tests of checkpoints, expiry and verification. The stores are local folders, or buckets in the S3 emulator moto.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Objects are locked in a bucket with Object Lock, and only there.
+//! Tests that objects are locked if the S3 bucket has Object Lock enabled, and are not locked otherwise.
 
 use reeve_audit::objects;
 use reeve_audit::verify::Kind;
@@ -14,7 +14,7 @@ fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
 }
 
 #[tokio::test]
-async fn a_bucket_with_object_lock_keeps_checkpoints_for_the_retention() {
+async fn a_bucket_with_object_lock_keeps_checkpoints_for_the_retention_period() {
     let Some(moto) = Kms::start().unwrap() else {
         return;
     };

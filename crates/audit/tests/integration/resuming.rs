@@ -7,14 +7,14 @@ use reeve_audit::verify::{self, Kind};
 use crate::fixture::{A, B, Registry, kinds};
 
 #[tokio::test]
-async fn a_new_leader_continues_after_a_checkpoint_that_was_not_recorded_or_not_finished() {
+async fn a_new_leader_continues_after_an_unrecorded_or_unfinished_checkpoint() {
     let mut registry = Registry::new();
     let first = registry.day("ann").await;
     (0..2_500).for_each(|_| registry.record(A, "ann"));
     assert_eq!(registry.write().await.unwrap().checkpoint.number, 2);
     assert_eq!(registry.files(&["registry/000000000002/"]).len(), 3);
 
-    // Simulate a writer that stops after it has stored the records, before the checkpoint.
+    // Simulate a writer that stores the records and then stops before it stores the checkpoint.
     registry.record(B, "ann");
     registry.write().await.unwrap();
     fs::remove_file(&registry.files(&["checkpoints/000000000003"])[0]).unwrap();
@@ -28,7 +28,7 @@ async fn a_new_leader_continues_after_a_checkpoint_that_was_not_recorded_or_not_
 }
 
 #[tokio::test]
-async fn nothing_is_signed_unless_its_records_are_stored_and_nothing_is_overwritten() {
+async fn no_checkpoint_is_written_if_records_are_missing_or_would_overwrite_an_object() {
     let mut registry = Registry::new();
     registry.record(A, "ann");
     registry.record(A, "ann");
@@ -66,7 +66,8 @@ async fn a_removed_or_planted_checkpoint_is_still_reported_after_later_checkpoin
 
 #[tokio::test]
 async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
-    // A registry backup from before the first checkpoint lacks the signing key, so the restored registry has a new one.
+    // A registry backup from before the first checkpoint lacks the signing key. A registry that is restored from such
+    // a backup signs with a new key.
     for has_key in [true, false] {
         let mut lost = Registry::new();
         lost.record("fleet", "ann");
@@ -96,7 +97,7 @@ async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
         trust.accepted.insert(fork);
         let report = restored.verify(&trust).await;
         assert_eq!((kinds(&report), report.accepted.len()), (Vec::new(), 3));
-        // The records that the restore lost are still protected.
+        // The restored registry has lost some records, but verification still requires them to be in the store.
         let folder = format!("registry/{:012}/", own.checkpoint.number);
         fs::remove_file(&restored.files(&[&folder, A])[0]).unwrap();
         assert_eq!(kinds(&restored.verify(&trust).await), [Kind::Missing]);
@@ -104,7 +105,7 @@ async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
 }
 
 #[tokio::test]
-async fn a_new_store_continues_the_old_one() {
+async fn after_a_change_of_store_the_old_and_new_stores_verify_together() {
     let (mut registry, later) = (Registry::new(), Registry::new());
     let own = registry.day("ann").await;
     let stores = [std::mem::replace(&mut registry.store, later.store.clone()), later.store.clone()];

@@ -1,4 +1,4 @@
-//! Verification finds each kind of change to a store.
+//! Tests that verification detects each kind of tampering with a store.
 
 use std::fs;
 use std::future::poll_fn;
@@ -40,7 +40,7 @@ async fn an_untouched_store_verifies_and_reports_what_was_not_checked() {
 }
 
 #[tokio::test]
-async fn every_object_that_is_removed_emptied_changed_or_swapped_is_found() {
+async fn removing_emptying_changing_or_swapping_any_object_is_detected() {
     let (registry, checkpoints) = three_days("ann", 1).await;
     let (trust, files) = (registry.trust(checkpoints.last()), registry.files(&[]));
     assert_eq!(files.len(), 3 + 9 + 6 + 18);
@@ -71,7 +71,7 @@ async fn every_object_that_is_removed_emptied_changed_or_swapped_is_found() {
     assert_eq!(kinds(&registry.verify(&trust).await), []);
 }
 
-/// Calls `change` when `work` is polled for the `at`th time. `None` if it has ended before that.
+/// Runs `work`, and calls `change` just before poll number `at`. Returns `None` if `work` finishes in fewer polls.
 async fn interrupted<T>(work: impl Future<Output = T>, at: usize, change: impl Fn()) -> Option<T> {
     let (mut work, mut polls) = (pin!(work), 0);
     let result = poll_fn(|context| {
@@ -86,7 +86,7 @@ async fn interrupted<T>(work: impl Future<Output = T>, at: usize, change: impl F
 }
 
 #[tokio::test]
-async fn an_object_that_is_removed_during_a_verification_is_missing_and_not_altered() {
+async fn an_object_removed_during_verification_is_reported_as_missing_not_as_altered() {
     let (registry, checkpoints) = three_days("ann", 1).await;
     let trust = registry.trust(checkpoints.last());
     for folder in ["checkpoints/", "registry/", "members/", "postgres/"] {
@@ -130,7 +130,7 @@ async fn a_store_that_is_unmounted_during_a_verification_is_not_reported_as_dama
 }
 
 #[tokio::test]
-async fn a_removed_shard_member_part_or_checkpoint_is_named() {
+async fn the_report_identifies_the_removed_records_segments_parts_or_checkpoint() {
     for (texts, kind, detail) in [
         (&["registry/", A][..], Kind::Missing, "shard t_00000000000a lacks record 2"),
         (&["members/"], Kind::Missing, "lacks segments 1 to 6 of member vn-1"),
@@ -147,12 +147,13 @@ async fn a_removed_shard_member_part_or_checkpoint_is_named() {
 }
 
 #[tokio::test]
-async fn a_history_that_was_written_and_signed_again_is_found() {
+async fn a_rewritten_history_with_new_signatures_is_detected() {
     let (honest, checkpoints) = three_days("ann", 1).await;
     let (other_key, _) = three_days("bob", 2).await;
     assert_eq!(kinds(&other_key.verify(&honest.trust(None)).await), [Kind::UnknownKey]);
 
-    // An attacker in the registry has the signing key. Then only the auditor's own checkpoint reveals the rewrite.
+    // An attacker who controls the registry has the signing key. In that case, only the auditor's own copy of a
+    // checkpoint reveals the rewrite.
     let (same_key, _) = three_days("bob", 1).await;
     assert_eq!(kinds(&same_key.verify(&honest.trust(None)).await), []);
     assert_eq!(kinds(&same_key.verify(&honest.trust(checkpoints.first())).await), [Kind::Rewritten]);
@@ -181,7 +182,7 @@ async fn a_part_renamed_to_another_tenant_is_reported_as_altered() {
 }
 
 #[tokio::test]
-async fn a_members_lost_segments_are_a_gap_and_its_new_chain_is_noted() {
+async fn lost_segments_are_reported_as_a_gap_but_a_new_chain_is_only_noted() {
     let (mut registry, _) = three_days("ann", 1).await;
     registry.segment().await;
     registry.member_head =
@@ -202,7 +203,7 @@ async fn a_members_lost_segments_are_a_gap_and_its_new_chain_is_noted() {
 }
 
 #[tokio::test]
-async fn no_byte_of_a_checkpoint_can_change() {
+async fn a_checkpoint_with_any_changed_byte_is_rejected() {
     let signed = Registry::new().day("ann").await;
     assert_eq!(Signed::parse(&signed.bytes).as_ref(), Ok(&signed));
     for at in 0..signed.bytes.len() {

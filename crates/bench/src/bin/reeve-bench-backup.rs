@@ -1,5 +1,5 @@
-//! Compares a backup with `pg_dump -Fc`, and a restore with `pg_restore`. It also compares how long writes pause during
-//! a restore and during a switchover.
+//! Compares the speed of Reeve's backup against `pg_dump -Fc`, and of Reeve's restore against `pg_restore`. It also
+//! compares how long writes pause during a restore and during a switchover.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -29,7 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 #[derive(Parser)]
 struct Args {
-    /// Sizes of the database, ascending. The run needs disk space for five times the largest
+    /// Database sizes to measure, in ascending order.
+    ///
+    /// The run needs five times the largest size in free disk space.
     #[arg(long, value_delimiter = ',', default_value = "200,2000")]
     megabytes: Vec<u64>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
@@ -55,7 +57,8 @@ async fn main() -> Result<()> {
 async fn start(schema: &Path, members: usize) -> Result<(Fleet, String)> {
     let fleet = Fleet::builder().members(members).schema("app", schema).direct().start().await?;
     fleet.add_backup_stores(0).await?;
-    // Turn scheduled backups off. One would start after each restore, and run during the next measurement.
+    // Turn scheduled backups off. Otherwise a backup would start after each restore, and run during the next
+    // measurement.
     let no_schedule = v1::UpdatePolicyRequest {
         request_id: request_id(),
         policy: Some(v1::BackupPolicy { every: Some(Default::default()), ..Default::default() }),
@@ -122,7 +125,7 @@ async fn measure_pauses(fleet: &Fleet, rounds: u8) -> Result<()> {
     Ok(())
 }
 
-/// The longest time without an acknowledged write, in seconds.
+/// Keeps writing while `action` runs. Returns the longest time without an acknowledged write, in seconds.
 async fn write_gap(service: &reeve_client::Fleet, action: impl Future<Output = Result<()>>) -> Result<f64> {
     let write = async || {
         let resolution = service.resolve(&Selector::domain(DOMAIN)?).await?;
@@ -218,7 +221,7 @@ async fn run(postgres: &Postgres, program: &str, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Times the work after a checkpoint, so that it does not include flushing earlier writes.
+/// Times `work`. A `CHECKPOINT` runs first, so that the time does not include flushing earlier writes.
 async fn seconds(postgres: &Postgres, work: impl Future<Output = Result<()>>) -> Result<f64> {
     postgres.ask("postgres", "CHECKPOINT").await?;
     let began = Instant::now();

@@ -1,6 +1,7 @@
 //! `make bench-console`: times the console's list of tenants on two nodes, one with 100 tenants and one with many.
 //!
-//! Requests alternate between the two, so that both see the same machine load. Each request opens its own connection.
+//! Requests alternate between the two nodes, so that both are measured under the same machine load. Each request opens
+//! its own connection.
 
 #[path = "reeve-bench/tenant_copies.rs"]
 mod tenant_copies;
@@ -15,7 +16,7 @@ use reeve_local::{Binaries, Fleet, fake_agent, registry_program, tenants};
 const FEW: usize = 100;
 const GROUPS: usize = 4;
 const REGION: &str = "vn";
-/// The timed pages. The first is the plain list. The last finds one tenant among many similar ones.
+/// The pages to time. The first is the plain list. The last searches for one tenant among many with similar names.
 const PAGES: [&str; 5] = [
     "/tenants",
     "/tenants?sort=newest",
@@ -24,20 +25,20 @@ const PAGES: [&str; 5] = [
     "/tenants?q=clinic-77.example",
 ];
 
-/// Time the console's list of tenants with 100 and with many tenants.
+/// Time the console's tenant list with 100 tenants and with many more.
 #[derive(Debug, Parser)]
 struct Args {
     /// The larger number of tenants
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..))]
     tenants: u32,
-    /// Requests for each page and node
+    /// Number of requests for each page on each node
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     requests: u32,
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    // This fails only if a provider is already installed.
+    // Ignore the result. The call fails only if a crypto provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let args = Args::parse();
     let (few, many) = (fleet(FEW).await?, fleet(args.tenants as usize).await?);
@@ -65,7 +66,8 @@ async fn main() -> Result<()> {
     many.shutdown().await
 }
 
-/// One node without PostgreSQL. Its first tenant is created through the API, and the others are copies.
+/// Starts a fleet of one node without PostgreSQL. The first tenant is created through the API, and the other tenants
+/// are copies of it.
 async fn fleet(count: usize) -> Result<Fleet> {
     let binaries = Binaries { registry: registry_program()?, agent: Default::default() };
     let no_regions: [&str; 0] = [];

@@ -1,5 +1,8 @@
-//! Measures three things: a rollout, compared with a loop of `psql` over the same databases; a rollout that has nothing
-//! to do; and creating a tenant with a long migration history, compared with `createdb` and `psql`.
+//! Measures three things:
+//!
+//! - a rollout, compared with running `psql` in a loop over the same databases
+//! - a rollout in which every tenant is already up to date
+//! - the creation of a tenant with a long migration history, compared with `createdb` and `psql`
 
 use std::ops::Range;
 use std::path::Path;
@@ -22,13 +25,18 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Parser)]
 struct Args {
-    /// Tenants with a database; a tenth of them is measured first. Each takes 8 MB of disk
+    /// Number of tenants with a real database.
+    ///
+    /// The rollout is measured first with a tenth of this number, and then with all tenants. Each tenant takes 8 MB of
+    /// disk.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(10..))]
     tenants: u16,
-    /// Tenants of the rollout that has nothing to do; they have no databases
+    /// Number of tenants in the rollout that has nothing to do.
+    ///
+    /// These tenants have no real databases.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u16).range(1..))]
     idle_tenants: u16,
-    /// Migration files that a new tenant runs
+    /// Number of migration files that are applied to a new tenant
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u16).range(1..=5_000))]
     history_files: u16,
 }
@@ -43,7 +51,8 @@ async fn main() -> Result<()> {
     measure_new_tenant(args.history_files.into()).await
 }
 
-/// The baseline is one `psql` that runs each file in a transaction, which is the least a migration tool must do.
+/// Times the creation of a tenant. The baseline is one `psql` process that runs each file in a transaction. Any
+/// migration tool has to do at least that much work.
 async fn measure_new_tenant(files: usize) -> Result<()> {
     let (dir, scripts) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let mut all = String::new();
@@ -86,7 +95,7 @@ async fn measure_new_tenant(files: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Every fifth file creates a table, and the others change it.
+/// Returns the SQL of a migration file. Every fifth file creates a table, and the next four files alter that table.
 fn history_file(number: usize) -> String {
     let table = format!("table_{}", (number - 1) / 5);
     match number % 5 {
@@ -145,13 +154,13 @@ async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Times a rollout in which every tenant is up to date. It checks that the rollout starts no operation, which means
-/// that no agent connects to a database.
+/// Times a rollout in which every tenant is up to date. Also checks that the rollout starts no operation. Without an
+/// operation, no agent connects to a database for the rollout.
 async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;
     let agents = fake_agent::region(&fleet, REGION, count.div_ceil(TENANTS_PER_FAKE_AGENT)).await?;
-    // Fake agents report schema version 1, the only version that is pushed, so every tenant is up to date.
+    // Fake agents report schema version 1. That is the only version that is pushed, so every tenant is up to date.
     onboard(&fleet, 0..count, 256).await?;
     push(&fleet, dir).await?;
     let newest_operation = async || {
@@ -187,7 +196,7 @@ async fn push(fleet: &Fleet, dir: &Path) -> Result<Value> {
     reeve(fleet, ["schema", "push", "--no-trial", CHANNEL, &dir.to_string_lossy()]).await
 }
 
-/// Runs the command line as the fleet's admin, and returns its JSON output.
+/// Runs the `reeve` CLI as the fleet's admin, and returns its JSON output.
 async fn reeve(fleet: &Fleet, args: impl IntoIterator<Item = &str>) -> Result<Value> {
     let files = fleet.admin_files();
     let mut command = Command::new(program("reeve")?);

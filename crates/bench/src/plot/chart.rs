@@ -15,7 +15,7 @@ pub(super) const BAR_WIDTH: f64 = 0.32;
 pub(super) struct Chart {
     /// The settings of the run.
     pub subtitle: String,
-    /// How to read the marks.
+    /// A line below the subtitle that explains the chart's bars, dots and lines.
     pub note: &'static str,
     pub x_label: String,
     /// The names of the x positions 0, 1, …; empty for a numeric axis.
@@ -26,7 +26,7 @@ pub(super) struct Chart {
 }
 
 pub(super) struct Series {
-    /// The legend entry; empty for none.
+    /// The series' name in the legend. If it is empty, the series is left out of the legend.
     pub name: String,
     pub colour: RGBColor,
     pub mark: Mark,

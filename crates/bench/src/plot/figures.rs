@@ -8,7 +8,7 @@ use super::results::{StoredResults, ValueWithRange};
 use crate::gap::quantile;
 use crate::pairing::median;
 
-/// Blue and orange stay distinct with colour blindness.
+/// The plots use blue and orange, because colour-blind readers can tell them apart.
 const BLUE: RGBColor = RGBColor(0, 90, 181);
 const ORANGE: RGBColor = RGBColor(214, 94, 0);
 const GREY: RGBColor = RGBColor(96, 96, 96);
@@ -47,7 +47,7 @@ pub(super) fn write_latency(seen: &StoredResults) -> Result<Chart> {
 }
 
 pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
-    // The key, the category, the legend entry and the colour.
+    // Each tuple holds a row's key, its category on the x axis, its legend entry and its colour.
     const ROWS: [(&str, &str, &str, RGBColor); 4] = [
         ("resolve_bounded_vs_empty", "bounded / empty", "against an empty call", GREY),
         ("resolve_linearizable_vs_empty", "linearizable / empty", "", GREY),
@@ -69,7 +69,7 @@ pub(super) fn resolve_ratios(seen: &StoredResults) -> Result<Chart> {
     Ok(Chart {
         series,
         subtitle: seen.row(ROWS[0].0)?.settings.line(),
-        note: "one dot per round, in order; the line is their median; above 1 Reeve is faster",
+        note: "one dot per round, in order; the line is the median; a ratio above 1 means Reeve is faster",
         x_label: "read level / baseline: median ratio; 256 concurrent calls".into(),
         categories,
         y_label: "calls per second: Reeve / baseline (log scale)",
@@ -128,7 +128,8 @@ pub(super) fn leader_kills(seen: &StoredResults) -> Result<Chart> {
     })
 }
 
-/// One series for Reeve and one for etcd, `gap` apart, with a category for each key.
+/// Returns one series for Reeve and one for etcd. Each key is a category on the x axis. Within a category, the two
+/// series are drawn `gap` apart.
 fn compare(seen: &StoredResults, keys: &[String], suffix: &str, mark: Mark, gap: f64) -> Result<Vec<Series>> {
     let rows: Vec<_> = keys.iter().map(|key| seen.sides(key)).collect::<Result<_>>()?;
     let series = SIDES.into_iter().enumerate().map(|(side, (name, colour))| {

@@ -1,4 +1,4 @@
-//! Draws the plots of a stored run as SVG. A plot that lacks one of its rows is left out.
+//! Draws the plots of a stored run as SVG. A plot is left out if it needs a row that the run's summary lacks.
 
 mod chart;
 mod figures;
@@ -20,7 +20,7 @@ pub struct Plot {
     pub drawn: Result<String>,
 }
 
-/// All plots, in the order of the page that shows them.
+/// Returns all plots, in the order in which docs/performance.md shows them.
 pub fn all(seen: &StoredResults) -> [Plot; 5] {
     let plot = |name, title, chart: fn(&StoredResults) -> Result<Chart>| Plot {
         name,

@@ -14,7 +14,7 @@ pub struct StoredResults {
     rounds: BTreeMap<String, Rounds>,
 }
 
-/// The fields of a row that plots use.
+/// A row of the summary, with only the fields that the plots need.
 #[derive(Debug, Deserialize)]
 pub(super) struct StoredRow {
     pub ours: f64,
@@ -32,11 +32,11 @@ pub(super) struct RunSettings {
     rounds: Option<usize>,
     seconds: Option<u64>,
     kills: Option<usize>,
-    /// The fixed rates of Reeve and of the peer.
+    /// The calls per second of Reeve and of the peer in an open-loop measurement.
     pub rates: Option<[u32; 2]>,
 }
 
-/// One system's value, and its range over the rounds if those were stored.
+/// One system's value. If the per-round values were stored, `range` holds their minimum and maximum.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct ValueWithRange {
     pub value: f64,
@@ -77,7 +77,7 @@ impl StoredResults {
 }
 
 impl ValueWithRange {
-    /// The value and the ends of its range, all of which the axis must cover.
+    /// Returns the value and both ends of its range. The chart's y axis must cover all of them.
     pub fn all(self) -> impl Iterator<Item = f64> {
         [self.value].into_iter().chain(self.range.into_iter().flatten())
     }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::*;
 use crate::summary::KEYS;
 
-/// A run that has every row except `without`, all with the same values.
+/// Returns the results of a run that has every row except the row named `without`. All rows have the same values.
 fn seen(without: &str) -> StoredResults {
     let settings = json!({"commit": "abc", "etcd": "3.4.23", "cores": 2, "nodes": 3, "quick": false, "rounds": 2,
         "seconds": 5, "kills": 20, "rates": [700, 350]});
@@ -65,7 +65,7 @@ fn plot_with_a_missing_row_is_skipped_and_names_the_row() {
 }
 
 #[test]
-fn partial_summary_without_rounds_names_what_each_plot_lacks() {
+fn plots_of_a_partial_summary_report_the_missing_row_or_rounds() {
     let rows = r#"{"write_1_vs_etcd": {"ours": 1, "peer": 1, "settings":
         {"commit": "", "etcd": "", "cores": 1, "nodes": 3, "quick": true}}}"#;
     let plots = all(&StoredResults::parse(rows, None).unwrap());

@@ -1,7 +1,7 @@
-//! Attributes each sample to the component of its innermost known frame.
+//! Attributes each perf sample to a component. The innermost stack frame that belongs to a known component decides.
 //!
 //! General-purpose code (`core`, `std`, collections, futures) counts towards its caller. Copying, allocation and the
-//! kernel are separate components, because they are optimized in the same way whatever the caller.
+//! kernel are separate components, because the way to reduce their cost does not depend on the caller.
 
 use super::fold::of_kernel;
 
@@ -94,7 +94,7 @@ const KERNEL: [(&str, &[&str]); 4] = [
 ];
 const KERNEL_REST: &str = "kernel: other";
 
-/// The component of a stack. `frames` ends with the innermost call.
+/// Returns the component of a stack. The last element of `frames` is the innermost call.
 pub(super) fn component_of(frames: &[&str]) -> &'static str {
     if frames.last().is_some_and(|frame| of_kernel(frame).is_some()) {
         return of_kernels(frames);
@@ -103,7 +103,8 @@ pub(super) fn component_of(frames: &[&str]) -> &'static str {
     known.unwrap_or(ELSEWHERE)
 }
 
-/// Classifies a kernel stack by its outermost known frame, so that a send that wakes a thread counts as a send.
+/// Classifies a kernel stack by its outermost known frame. For example, if a network send wakes a thread, the time for
+/// the wake-up counts as network time.
 fn of_kernels(frames: &[&str]) -> &'static str {
     let names = frames.iter().filter_map(|frame| of_kernel(frame));
     let classify = |name: &str| KERNEL.iter().find(|(_, words)| words.iter().any(|word| says(name, word)));

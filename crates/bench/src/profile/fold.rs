@@ -7,7 +7,7 @@ use inferno::collapse::perf::{Folder, Options};
 /// The suffix of a kernel frame.
 const KERNEL: &str = "_[k]";
 
-/// All stacks of one recording, each with how often it was seen.
+/// All distinct stacks of one recording, each with its number of samples.
 pub struct Stacks {
     folded: String,
 }
@@ -15,13 +15,13 @@ pub struct Stacks {
 /// One stack and its sample count.
 pub(super) struct Stack<'a> {
     pub thread: &'a str,
-    /// From the outermost call to the innermost.
+    /// The frames, ordered from the outermost call to the innermost.
     pub frames: Vec<&'a str>,
     pub count: u64,
 }
 
 impl Stacks {
-    /// Reads what `perf script` wrote with the fields `comm,pid,tid,time,event,ip,sym,dso`.
+    /// Parses the output of `perf script`, which must have the fields `comm,pid,tid,time,event,ip,sym,dso`.
     pub fn of_perf(script: &[u8]) -> Result<Stacks> {
         let mut options = Options::default();
         options.annotate_kernel = true;
@@ -62,7 +62,7 @@ fn demangled(line: &str) -> String {
         return line.to_owned();
     }
     let frame = |frame: &str| match frame.starts_with("_R") {
-        // A semicolon would end the frame.
+        // Replace semicolons in the name, because they separate frames in the folded format.
         true => format!("{:#}", rustc_demangle::demangle(frame)).replace(';', ":"),
         false => frame.to_owned(),
     };

@@ -1,4 +1,4 @@
-//! Turns the output of `perf script` into a table of CPU shares by component and by thread.
+//! Turns the output of `perf script` into a table that shows each component's and each thread's share of the CPU time.
 
 mod components;
 mod fold;

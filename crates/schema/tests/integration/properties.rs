@@ -1,4 +1,5 @@
-//! Properties of the splitter and the layout readers, on generated input. `PROPTEST_RNG_SEED` chooses another seed.
+//! Property tests of the statement splitter and the layout readers. The input is generated from a fixed seed. Set
+//! `PROPTEST_RNG_SEED` to use another seed.
 
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
@@ -18,7 +19,8 @@ fn config() -> Config {
     }
 }
 
-/// Each holds a semicolon or a quote that does not end the statement.
+/// SQL expressions that could mislead the splitter. Most contain a semicolon or a quote that does not end the
+/// statement.
 const VALUES: &[&str] = &[
     "'a;b'",
     "'it''s;'",
@@ -116,7 +118,7 @@ fn noise() -> impl Strategy<Value = String> {
     vec(select(FRAGMENTS), 0..24).prop_map(|parts| parts.concat())
 }
 
-/// The name and path that a tool gives the migration with this number.
+/// Returns the name and path that the layout's migration tool would give to the migration with this number.
 fn written_by(layout: Layout, number: u32) -> (String, String) {
     let name = match layout {
         Layout::Flyway => format!("V{number}__a"),
@@ -204,7 +206,8 @@ proptest! {
                 .flat_map(|one| [&one.file].into_iter().chain(&one.down_file))
                 .map(|file| file.path.as_str())
                 .collect();
-            // A Flyway baseline replaces earlier files, and its warning counts them.
+            // A Flyway baseline replaces the earlier files. The warning about it gives only their number, not their
+            // names.
             let has_baseline = folder.layout == Layout::Flyway && paths.contains("B2__a.sql");
             for path in paths.iter().filter(|path| path.ends_with(".sql") && !has_baseline) {
                 let is_named = folder.warnings.iter().any(|warning| warning.starts_with(*path));

@@ -96,7 +96,7 @@ fn statements_that_only_look_forbidden_are_accepted() {
 }
 
 #[test]
-fn files_that_are_not_text_are_refused_with_a_way_to_convert_them() {
+fn non_text_files_are_refused_with_advice_on_converting_them() {
     for (bytes, expected) in [
         (&b"\xFF\xFES\0E\0"[..], "a.sql:1: the file is UTF-16"),
         (b"SELECT 1;\n-- caf\xE9", "a.sql:2: the file is not UTF-8"),
@@ -109,7 +109,7 @@ fn files_that_are_not_text_are_refused_with_a_way_to_convert_them() {
 }
 
 #[test]
-fn each_tools_rules_for_markers_and_placeholders_are_enforced() {
+fn marker_and_placeholder_rules_of_each_tool_are_enforced() {
     for (layout, text, expected) in [
         (Layout::Flyway, "SELECT 1;\nSELECT '${app.name}'", ":2: the Flyway placeholder ${app.name}"),
         (Layout::Dbmate, "-- a\nSELECT 1;\n-- migrate:up\n", ":2: this SQL is outside"),
@@ -132,14 +132,14 @@ fn each_tools_rules_for_markers_and_placeholders_are_enforced() {
 }
 
 #[test]
-fn further_problems_are_listed_up_to_a_bound() {
+fn an_error_lists_at_most_ten_further_problems() {
     let error = parse(Layout::Dump, "ALTER TABLE t OWNER TO a;\n".repeat(50)).unwrap_err();
     assert_eq!(error.others().len(), 10);
     assert!(error.others()[9].starts_with("a.sql:11: "));
 }
 
 #[test]
-fn long_names_leave_room_for_the_advice() {
+fn an_error_with_long_names_still_includes_its_advice() {
     let long =
         file(&format!("{}\n.sql", "é".repeat(300)), format!("ALTER TABLE t OWNER TO {}", "ü".repeat(300)));
     assert_refused(

@@ -1,4 +1,4 @@
-//! The role map.
+//! Tests the role map, which replaces the role names in a migration with the names of the tenant's roles.
 
 use reeve_schema::roles::{Role, RoleMap, TENANT};
 use reeve_schema::{RoleNote, map_roles};
@@ -49,7 +49,7 @@ fn only_the_names_of_roles_are_replaced() {
 }
 
 #[test]
-fn a_statement_whose_effect_differs_from_its_text_is_noted() {
+fn a_statement_gets_a_note_if_it_will_not_work_as_written() {
     for (sql, note) in [
         ("REVOKE SELECT (ssn) ON patient FROM app", RoleNote::RevokesColumn),
         ("CREATE POLICY p ON t USING (current_user <> 'app')", RoleNote::NameInText("app".into())),

@@ -1,4 +1,4 @@
-//! Where statements end, what they do, and whether a transaction can hold them.
+//! Tests how a script is split into statements, how they are classified, and whether they can run in a transaction.
 
 use reeve_schema::{Action, Extension, Layout, Script};
 
@@ -144,7 +144,7 @@ fn a_single_transaction_block_is_unwrapped() {
 }
 
 #[test]
-fn a_script_that_steps_out_of_its_tools_transaction_is_committed() {
+fn a_script_that_commits_and_then_begins_a_transaction_gets_a_final_commit() {
     let script = script("COMMIT; VACUUM; BEGIN; SELECT 1");
     assert_eq!(sql(&script), ["COMMIT", "VACUUM", "BEGIN", "SELECT 1", "COMMIT"]);
     assert!(!script.in_transaction);

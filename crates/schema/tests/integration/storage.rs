@@ -1,4 +1,4 @@
-//! Checksums and chunks.
+//! Tests the checksums of migration files, and the packing of files into chunks.
 
 use reeve_schema::chunks::{CHUNK_BYTES_MAX, hash, pack, unpack};
 use reeve_schema::limits::FILE_BYTES_MAX;

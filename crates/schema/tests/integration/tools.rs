@@ -1,4 +1,5 @@
-//! Tests the rules of Drizzle, Diesel, Supabase and Flyway, refused layout guesses, and what down scripts drop.
+//! Tests the rules that are specific to Drizzle, Diesel, Supabase and Flyway. Also tests when a guessed layout is
+//! refused, and how the objects that a down script drops are listed.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn read_with(files: Files<'_>, options: &Options) -> Result<Folder, Error> {
 }
 
 #[test]
-fn drizzle_runs_what_its_journal_lists_in_that_order() {
+fn drizzle_runs_only_the_files_in_its_journal_in_journal_order() {
     let journal =
         r#"{"dialect": "pg", "entries": [{"tag": "0001_b", "when": 20}, {"tag": "0000_a", "when": 10}]}"#;
     let split =
@@ -149,7 +150,7 @@ fn supabase_skips_privileges_of_its_own_roles() {
 }
 
 #[test]
-fn flyway_merges_locations_and_may_have_no_prefix() {
+fn flyway_merges_locations_and_accepts_file_names_without_a_prefix() {
     let root = folder_with(&[
         ("a/V1__a.sql", SQL),
         ("a/pg/V3__c.sql", SQL),
@@ -224,7 +225,7 @@ fn flyway_callbacks_run_around_the_files() {
 }
 
 #[test]
-fn a_channel_moves_its_history_table_and_creates_its_schemas() {
+fn a_channel_can_configure_its_history_table_and_its_schemas() {
     let setup = Setup::new(Layout::Flyway, vec!["App".into(), "public".into()], "App.versions");
     assert_eq!(setup.set_search_path().unwrap(), r#"SET search_path = "App", "public""#);
     assert_eq!(setup.create_schemas().unwrap(), r#"CREATE SCHEMA IF NOT EXISTS "App""#);
@@ -252,7 +253,7 @@ fn a_guessed_layout_that_leaves_most_files_out_is_refused() {
 }
 
 #[test]
-fn a_down_script_names_what_it_drops() {
+fn objects_dropped_by_a_down_script_are_listed() {
     for (sql, expected) in [
         ("DROP TABLE IF EXISTS a, s.\"B\"", "table a; table s.\"B\""),
         ("drop materialized view v cascade", "materialized view v and what depends on it"),

@@ -1,4 +1,4 @@
-//! The units in which a script without a wrapping transaction commits.
+//! Tests scripts that do not run in a single transaction. Such a script is divided into units that commit separately.
 
 use reeve_schema::{Interruption, Layout};
 
@@ -16,7 +16,7 @@ fn each_block_and_each_statement_outside_a_block_is_one_unit() {
 }
 
 #[test]
-fn statements_are_classified_by_what_an_interruption_leaves() {
+fn statements_are_classified_by_the_effect_of_interrupting_them() {
     let on = |table: &str| Interruption::CreateIndex { table: table.into() };
     for (sql, expected) in [
         ("CREATE INDEX CONCURRENTLY ON visits(day)", on("visits")),

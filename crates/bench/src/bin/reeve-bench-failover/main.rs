@@ -1,7 +1,8 @@
-//! Measures the write gap, the longest time without an acknowledged write, of Reeve and of Patroni. Both get the same
-//! faults and the same client.
+//! Compares the write gaps of Reeve and Patroni. The write gap is the longest time without an acknowledged write. Both
+//! systems get the same faults and the same client.
 //!
-//! Each system has three PostgreSQL servers and three consensus nodes on this machine. Their trials alternate.
+//! Each system has three PostgreSQL servers and three consensus nodes on this machine. The trials alternate between
+//! the two systems.
 
 mod patroni;
 mod reeve;
@@ -41,13 +42,19 @@ struct Args {
     /// The faults to measure, separated by commas; by default all
     #[arg(long, value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// Last, grow the group to this many tenants, and compare Reeve's gaps with those from before
+    /// Grow the group to this many tenants, and compare Reeve's gaps before and after.
+    ///
+    /// This runs after the comparison with Patroni and after `--busy-minutes`.
     #[arg(long, value_name = "TENANTS")]
     grow_to: Option<u32>,
-    /// Then keep every core busy for this long, and count Reeve's failovers
+    /// Keep every core busy for this many minutes, and count Reeve's failovers.
+    ///
+    /// This runs after the comparison with Patroni.
     #[arg(long, default_value_t = 10)]
     busy_minutes: u64,
-    /// Finally, compare Reeve's gaps with and without this delay each way between the agents and the registry
+    /// Compare Reeve's gaps with and without this network delay.
+    ///
+    /// The delay applies in each direction between the agents and the registry. This comparison runs last.
     #[arg(long, default_value_t = 200)]
     registry_delay_ms: u64,
 }
@@ -62,7 +69,7 @@ impl Args {
 enum Fault {
     /// All of the host's processes are stopped with SIGSTOP, so that its peers get neither data nor a reset.
     HostLost,
-    /// The same, while Reeve's group has a lease of 1 s.
+    /// The host is lost in the same way, but Reeve's group has a lease of 1 s.
     HostLostShortLease,
     PostgresKilled,
     Switchover,
@@ -85,12 +92,12 @@ type Measured = (Fault, &'static str, Vec<f64>);
 
 /// A group of PostgreSQL servers under one of the two systems. Members are identified by their index.
 trait Cluster {
-    /// How a client connects to each member.
+    /// The connection options for each member.
     fn logins(&self) -> Vec<PgConnectOptions>;
-    /// Waits until all standbys stream and one of them is synchronous. Returns the primary.
+    /// Waits until all standbys are streaming and one of them is synchronous. Returns the primary.
     async fn wait_healthy(&self) -> Result<usize>;
     async fn inject(&self, fault: Fault, primary: usize) -> Result<()>;
-    /// Ends all processes of a member's host, and starts it again.
+    /// Kills all processes on a member's host, and starts the member again.
     async fn reboot(&self, member: usize) -> Result<()>;
 }
 

@@ -1,4 +1,4 @@
-//! Runs Patroni on etcd, in synchronous mode and at the shortest timeouts that it accepts.
+//! Runs Patroni with etcd. Patroni uses synchronous mode and the shortest timeouts that it accepts.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::writer::CREATE_TABLE;
 use crate::{Cluster, Fault, MEMBERS, TIMEOUT};
 
-/// PostgreSQL refuses to run as root.
+/// If the benchmark runs as root, Patroni runs as this user, because PostgreSQL refuses to run as root.
 const UNPRIVILEGED_USER: &str = "postgres";
 const CONFIG: &str = "patroni.yml";
 
@@ -140,7 +140,8 @@ impl Patroni {
         self.spawn(command, &member.name)
     }
 
-    /// Variables such as `PATRONI_*` and `PG*` would override the configuration, so none is inherited.
+    /// Builds a command that inherits no environment variables. Variables such as `PATRONI_*` and `PG*` would override
+    /// the configuration.
     fn command(&self, program: &str, member: &Member) -> Command {
         let program = self.bin_dir.join(program);
         let mut command = Command::new(if geteuid().is_root() { Path::new("setpriv") } else { &program });
@@ -165,7 +166,7 @@ impl Patroni {
         self.dir.path().join(format!("{name}.log"))
     }
 
-    /// The primary and the synchronous standby, if every standby streams.
+    /// Returns the indexes of the primary and the synchronous standby. Fails unless every standby is streaming.
     async fn roles(&self) -> Result<(usize, usize)> {
         let cluster: Value = serde_json::from_str(&http::get(&self.members[0].api, "/cluster").await?)?;
         let listed = cluster["members"].as_array().context("no members are listed")?;
@@ -180,7 +181,7 @@ impl Patroni {
         let status: Value = serde_json::from_str(&http::get(&self.members[primary].api, "/primary").await?)?;
         let streaming = |members: &[Value]| members.iter().filter(|one| one["state"] == "streaming").count();
         let counts = [streaming(listed), status["replication"].as_array().map_or(0, |all| streaming(all))];
-        ensure!(counts == [MEMBERS - 1; 2], "not all standbys stream: {cluster}");
+        ensure!(counts == [MEMBERS - 1; 2], "not all standbys are streaming: {cluster}");
         Ok((primary, synchronous))
     }
 }
@@ -270,7 +271,7 @@ fn freeze(dir: &Path) -> Vec<Pid> {
             return frozen;
         }
         for pid in found {
-            // It may have ended meanwhile.
+            // Ignore an error, because the process may have exited since it was listed.
             kill_process(pid, Signal::STOP).ok();
             frozen.push(pid);
         }

@@ -17,7 +17,7 @@ use crate::{Cluster, Fault, MEMBERS, TIMEOUT};
 const REGION: &str = "vn";
 const GROUP: &str = "vn-1";
 const DOMAIN: &str = "bench.example";
-/// This is long because, after a crash, a former primary with many tenants must sync and rewind many files.
+/// This timeout is long because a crashed primary with many tenants must sync and rewind many files before it rejoins.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub struct Reeve {
@@ -55,7 +55,7 @@ impl Reeve {
         Ok(())
     }
 
-    /// Delays each direction between every agent and the registry.
+    /// Delays the traffic between every agent and the registry, by `delay` in each direction.
     pub fn delay_registry(&self, delay: Duration) {
         for agent in self.fleet.agents() {
             let party = format!("agent {}", agent.name());
@@ -80,7 +80,8 @@ impl Reeve {
         Ok(())
     }
 
-    /// Where the agents found PostgreSQL, so that Patroni runs the same version.
+    /// Returns the folder of the PostgreSQL binaries that the agents run. Patroni uses the same folder, so that both
+    /// systems run the same version.
     pub fn postgres_bin_dir(&self) -> Result<PathBuf> {
         let pid = self.fleet.postgres(GROUP)?.pid().context("PostgreSQL is down")?;
         let mut program = std::fs::read_link(format!("/proc/{pid}/exe"))?;

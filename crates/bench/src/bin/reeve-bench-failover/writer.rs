@@ -18,13 +18,13 @@ use crate::TIMEOUT;
 pub const CREATE_TABLE: &str = "CREATE SCHEMA bench; CREATE TABLE bench.write (id bigint PRIMARY KEY); \
                                 GRANT USAGE ON SCHEMA bench TO PUBLIC; GRANT SELECT, INSERT ON bench.write TO PUBLIC";
 const PAUSE: Duration = Duration::from_millis(20);
-/// Rows that must be acknowledged before and after a fault.
+/// The writer waits for this many acknowledged rows before a fault, and for as many again after it.
 const ROWS_AROUND: usize = 100;
 
 struct Row {
     id: i64,
     member: usize,
-    /// When the row's session began. Both times are relative to the writer's start.
+    /// When the session that wrote this row began. This time and `acknowledged` are relative to the writer's start.
     connected: Duration,
     acknowledged: Duration,
 }
@@ -37,7 +37,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Returns once the primary has acknowledged some rows.
+    /// Starts writing to every member, and returns once the primary has acknowledged some rows.
     pub async fn start(logins: Vec<PgConnectOptions>, primary: usize) -> Result<Writer> {
         let mut writer =
             Writer { logins, began: Instant::now(), rows: Arc::default(), tasks: JoinSet::new() };
@@ -59,7 +59,7 @@ impl Writer {
         self.began.elapsed()
     }
 
-    /// Returns the member that takes the writes after a fault. It may be the old primary, restarted.
+    /// Returns the member that accepts writes after a fault. This may be the old primary after a restart.
     pub async fn wait_for_successor(&self, old: usize, fault: Duration) -> Result<usize> {
         self.wait_for_rows(|row| row.member != old || row.connected > fault).await
     }
@@ -72,7 +72,8 @@ impl Writer {
         .await
     }
 
-    /// Stops writing. Returns when each row was acknowledged, and how many of them the primary lacks.
+    /// Stops writing. Returns the time at which each row was acknowledged, and the number of acknowledged rows that
+    /// are missing on the primary.
     pub async fn finish(mut self, primary: usize) -> Result<(Vec<Duration>, usize)> {
         self.tasks.shutdown().await;
         let mut session = PgConnection::connect_with(&self.logins[primary]).await?;
@@ -84,7 +85,7 @@ impl Writer {
     }
 }
 
-/// Writes until the session fails. A standby's read-only error does not end it.
+/// Writes until the connection fails. SQL errors, such as a standby's read-only error, are ignored.
 async fn write(
     member: usize,
     login: &PgConnectOptions,

@@ -36,9 +36,9 @@ pub fn version(program: &Path) -> Result<String> {
 pub struct Etcd {
     members: Vec<Member>,
     connector: Connector,
-    /// One key for each of Reeve's tenants. Its value is a resolve response.
+    /// One key for each of Reeve's tenants. The value of each key is an encoded response to a `Resolve` call.
     pub keys: Vec<String>,
-    /// The value to write, which is one of Reeve's update requests.
+    /// The value that the benchmark writes. It is an encoded update request from Reeve's API.
     pub change: Vec<u8>,
     // Dropped last, because it holds the members' data.
     _dir: TempDir,
@@ -86,7 +86,8 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Creates `count` clients with one connection each, assigned to the nodes in round-robin order, leader last.
+    /// Creates `count` clients with one connection each. They are assigned to the nodes in round-robin order, and the
+    /// leader comes last in each round.
     pub async fn clients(&self, count: usize) -> Result<Vec<Client>> {
         let leader = self.leader().await?;
         let mut addresses: Vec<_> = self.members.iter().map(|member| &member.address).collect();
@@ -105,7 +106,7 @@ impl Etcd {
         self.members.iter().filter_map(running).collect()
     }
 
-    /// A client of each node, in their order.
+    /// Returns one client for each node, in the order of `members`.
     pub async fn each(&self) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for member in &self.members {
@@ -145,7 +146,7 @@ impl Etcd {
         .await
     }
 
-    /// A member's own id and its leader's id.
+    /// Asks a member for its own id and for the id of the current leader.
     async fn opinion(&self, member: &Member) -> Result<(u64, u64)> {
         let mut client = self.dial(&member.address).await?;
         let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await??;
@@ -203,7 +204,7 @@ impl Drop for Member {
     }
 }
 
-/// Runs the load with reads of the keys in round-robin order.
+/// Reads the keys in round-robin order, at the given load.
 pub async fn get(clients: &[Client], keys: &[String], serializable: bool, load: &Load) -> Tally {
     drive(load, |worker| {
         let (client, keys) = (kv(clients, worker), keys.to_vec());
@@ -220,7 +221,7 @@ pub async fn get(clients: &[Client], keys: &[String], serializable: bool, load: 
     .await
 }
 
-/// Runs the load with writes of the keys in round-robin order.
+/// Writes the keys in round-robin order, at the given load.
 pub async fn put(clients: &[Client], etcd: &Etcd, load: &Load) -> Tally {
     drive(load, |worker| {
         let (client, keys, value) = (kv(clients, worker), changed(&etcd.keys), etcd.change.clone());
@@ -245,7 +246,7 @@ fn kv(clients: &[Client], worker: usize) -> KvClient {
     clients[worker % clients.len()].kv_client()
 }
 
-/// The key under which a failed call is counted.
+/// Returns the label under which a failed call is counted.
 pub fn reason_of(error: &etcd_client::Error) -> String {
     match error {
         etcd_client::Error::GRpcStatus(status) => format!("{:?}", status.code()),

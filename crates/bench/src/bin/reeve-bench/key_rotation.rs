@@ -1,4 +1,5 @@
-//! Compares the latency of resolves while the root key is rotated with that of the same run without a rotation.
+//! Measures how a rotation of the root key affects the latency of `Resolve` calls. The same load runs with and without
+//! a rotation.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -68,7 +69,7 @@ pub async fn run(program: &Path, tenants: usize, rounds: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Returns how long it took until every secret was under the new key.
+/// Rotates the root key. Returns how long it took to re-encrypt every secret under the new key.
 async fn rotate(fleet: &Fleet) -> Result<Duration> {
     let (began, mut keys) = (Instant::now(), fleet.api().keys());
     let request =
@@ -80,6 +81,6 @@ async fn rotate(fleet: &Fleet) -> Result<Duration> {
         if waits.is_empty() {
             return Ok(began.elapsed());
         }
-        ensure!(began.elapsed() < TIMEOUT, "the rotation waits for {waits:?}");
+        ensure!(began.elapsed() < TIMEOUT, "the rotation timed out waiting for {waits:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Kills the leader repeatedly and measures how long no call is acknowledged.
+//! Kills the leader repeatedly. For each kill, it measures the longest gap between acknowledged calls.
 //!
 //! A call starts on each node every 10 ms, without waiting for earlier calls. This detects the first moment at which a
 //! node serves again, instead of measuring a client's timeout.
@@ -32,10 +32,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls must succeed before a kill, and again after it.
 const CALM: Duration = Duration::from_secs(1);
 const BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The registry limits the request ids that it keeps per principal, so use a new writer after this many kills.
+/// After this many kills, the writes switch to a new principal. Each write has a request id, and the registry keeps
+/// only a limited number of request ids per principal.
 const KILLS_PER_WRITER: usize = 10;
 
-/// The longest gap of each kill, in seconds.
+/// For each kill, the longest gap between acknowledged calls, in seconds. `ours` and `peer` hold the gaps in Reeve's
+/// and etcd's writes.
 #[derive(Default)]
 struct Gaps {
     ours: Vec<f64>,
@@ -55,7 +57,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         gaps.reads.push(reads.as_secs_f64());
     }
     let settings = Settings { connections: NODES, kills: Some(plan.kills), ..plan.settings() };
-    // Each row takes its range from the ratios of the individual kills, and its ratio from the two systems' quantiles.
+    // A row's ratio is Reeve's quantile divided by etcd's quantile. The row's range is the lowest and the highest
+    // ratio of any single kill.
     let trials = Comparison::of(&gaps.ours, &gaps.peer)?;
     let row = |part| {
         let of = |gaps: &[f64]| quantile(gaps, part).context("no kill was timed");
@@ -174,7 +177,7 @@ where
     C: Fn(usize) -> F,
     F: Future<Output = bool> + Send + 'static,
 {
-    // Dropping this cancels the calls that are still open.
+    // Dropping this set cancels the calls that are still in flight.
     let mut open = JoinSet::new();
     let mut clock = tokio::time::interval(EVERY);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,4 +1,4 @@
-//! `make bench`: measures a registry and an etcd of three nodes each on this machine, in alternating rounds.
+//! `make bench`: measures a three-node registry and a three-node etcd cluster on this machine, in alternating rounds.
 //!
 //! `rounds`, `watchers` and `leader_kills` use both clusters. `scale`, `profile` and `pgo_training` each start their
 //! own registry.
@@ -29,18 +29,22 @@ use self::etcd::Etcd;
 use self::plan::Plan;
 use self::registry::Registry;
 
-/// The load generator shares its cores with the nodes, so it must be cheap. With the system allocator, it would spend
-/// a sixth of its time allocating.
+/// The load generator runs on the same cores as the nodes, so it must use little CPU. With the system allocator, the
+/// generator would spend a sixth of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Compare the registry with etcd on this machine; print ratios, draw plots and profile the nodes.
+/// Compare the registry with etcd on this machine.
+///
+/// Prints the ratios, draws plots and profiles the nodes.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "A full run writes summary.json, summary.md, rounds.json, the plots and the CPU profile (stacks-*.txt, profile.md) to the summary's folder. With --part, the results go to its subfolder part-PART; --part profile writes to the folder itself.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
+    after_help = "A full run writes summary.json, summary.md, rounds.json, the plots and the CPU profile (stacks-*.txt, profile.md) to the summary's folder. With --part, the results go to the subfolder part-PART instead. The exception is --part profile, which writes directly to the summary's folder.\n\nExamples:\n  scripts/bench.sh --part rounds --rounds 8\n  scripts/bench.sh --part profile\n  reeve-bench --plot summary.json --to plots"
 )]
 pub struct Args {
-    /// Short rounds and few kills: a smoke test, not a valid measurement
+    /// Run a smoke test with short rounds and few leader kills.
+    ///
+    /// The results are not a valid measurement.
     #[arg(long)]
     quick: bool,
     /// Number of rounds; each measures everything once
@@ -58,13 +62,19 @@ pub struct Args {
     /// Number of tenants for --part scale
     #[arg(long, value_name = "N")]
     scale: Option<usize>,
-    /// Create 1,000 of those through the API and copy the rest; always on above 200,000
+    /// For --part scale, create 1,000 tenants through the API and copy the rest.
+    ///
+    /// This is always done if --scale is above 200,000.
     #[arg(long)]
     copies: bool,
-    /// Measure nothing; run every workload on an instrumented registry, for profile-guided optimization
+    /// Collect data for profile-guided optimization instead of measuring.
+    ///
+    /// Runs every workload on an instrumented registry.
     #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
     train: bool,
-    /// Measure only resolves during a rotation of the root key, with --tenants (10,000) and --rounds (2)
+    /// Measure only the latency of resolves during a rotation of the root key.
+    ///
+    /// In this mode, --tenants defaults to 10,000 and --rounds to 2.
     #[arg(long, conflicts_with_all = ["part", "plot", "out", "train"])]
     key_rotation: bool,
     /// The etcd binary
@@ -79,10 +89,12 @@ pub struct Args {
     /// The summary file; the other results go to the same folder
     #[arg(long, value_name = "FILE", required_unless_present_any = ["plot", "train", "key_rotation"])]
     out: Option<PathBuf>,
-    /// How perf walks a stack: `fp` is cheaper, and needs nodes built with frame pointers
+    /// How perf unwinds stacks.
+    ///
+    /// `fp` is cheaper than the default, but the nodes must be built with frame pointers.
     #[arg(long, default_value = "dwarf,65528", value_name = "MODE")]
     call_graph: String,
-    /// Measure nothing; plot this summary, using the rounds.json in its folder
+    /// Plot this summary instead of measuring; also reads rounds.json in its folder
     #[arg(long, value_name = "SUMMARY", requires = "to")]
     plot: Option<PathBuf>,
     /// Output folder for --plot
@@ -119,7 +131,7 @@ impl Part {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // This fails only if a provider is already installed.
+    // Ignore the result. The call fails only if a crypto provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let args = Args::parse();
     let ended = tokio::select! {
@@ -135,7 +147,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Fails on SIGINT or SIGTERM, so that the run is dropped and stops its child processes.
+/// Returns an error on SIGINT or SIGTERM. `main` then drops the future of the run, which stops the child processes.
 async fn interrupted() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -161,9 +173,7 @@ async fn run(args: &Args) -> Result<()> {
     let out = args.out.as_ref().context("--out is missing")?;
     let plan = Plan::of(args, etcd::version(&args.etcd)?);
     if plan.is_copied && args.part != Some(Part::Scale) {
-        bail!(
-            "copied tenants cannot produce every row of a full run; add --part scale, or use fewer tenants"
-        );
+        bail!("a full run cannot be measured with copied tenants; add --part scale, or use fewer tenants");
     }
     let wanted = |part| args.part.is_none_or(|only| only == part);
 

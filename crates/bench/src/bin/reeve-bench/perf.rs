@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use crate::say;
 
-/// Samples per second and CPU. It is an odd number, so that sampling does not synchronize with periodic work.
+/// Samples per second on each CPU. The number is odd, so that sampling does not synchronize with periodic work.
 pub const FREQUENCY: u32 = 499;
 /// The fields that `perf script` prints. `comm` is the thread's name.
 const FIELDS: &str = "comm,pid,tid,time,event,ip,sym,dso";
@@ -24,7 +24,7 @@ pub struct Perf {
 }
 
 impl Perf {
-    /// Makes a test recording. The error explains why perf cannot be used.
+    /// Checks that perf works, by making a test recording. If that fails, the error explains why perf cannot be used.
     pub async fn find(call_graph: &str) -> Result<Perf> {
         let mut builder = tempfile::Builder::new();
         let dir = builder.prefix("reeve-bench-perf-");

@@ -1,6 +1,6 @@
 //! Runs every load briefly against an instrumented registry, for profile-guided optimization.
 //!
-//! `scripts/release-pgo.sh` calls it. It measures nothing and needs no etcd.
+//! `scripts/release-pgo.sh` runs this mode. The mode measures nothing and does not need etcd.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::plan::{CONNECTIONS, Plan, WATCHERS, watcher_connections};
 use crate::registry::Registry;
 use crate::say;
 
-/// The numbers of concurrent writes. A single write takes different code paths than many do.
+/// The levels of write concurrency to train. A single write takes different code paths than many concurrent writes.
 const WRITING: [usize; 3] = [1, 16, 256];
 /// How many times all tenants are listed.
 const LISTINGS: usize = 100;
@@ -22,8 +22,8 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
     say(&format!("trained: {} onboardings", plan.tenants));
     let channels = registry.target().await?.channels(CONNECTIONS)?;
-    // Train the empty call too, which is the benchmark's baseline. Untrained code is optimized for size, and a slow
-    // baseline would make resolves look better than they are.
+    // Train the empty call too, because the benchmark compares resolves with it. The compiler optimizes untrained
+    // code for size instead of speed. A slow empty call would make resolves look better than they are.
     report_phase("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
     for level in [Level::Bounded, Level::Linearizable] {
         let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;
@@ -46,7 +46,7 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     report_phase("changes delivered to watchers", &watched.from_ack)?;
     registry.restart_each().await?;
     say("trained: a restart of each node");
-    // A process writes its profile only on a graceful exit.
+    // Shut down gracefully, because a node writes its profile only on a graceful exit.
     registry.shutdown().await
 }
 

@@ -14,26 +14,29 @@ pub const NODES: usize = 3;
 pub const CONNECTIONS: usize = 6;
 /// Calls in flight while reading.
 pub const READING: usize = 256;
-/// The numbers of concurrent writes. Each gets its own row in the results.
+/// The levels of write concurrency to measure. Each level gets its own row in the results.
 pub const WRITING: [usize; 5] = [1, 16, 64, 256, 1024];
 pub const WATCHERS: [usize; 2] = [1_000, 10_000];
-/// HTTP/2 servers allow 200 streams on a connection.
+/// Each watcher uses one stream, so this must stay below the 200 streams that HTTP/2 servers allow on a connection.
 const WATCHERS_PER_CONNECTION: usize = 84;
 /// The rate of an open-loop run, as a fraction of the closed-loop throughput.
 const OPEN_LOOP_PART: f64 = 0.7;
 /// The maximum number of concurrent calls in an open-loop run.
 pub const OPEN_LOOP_IN_FLIGHT: usize = 1_024;
-/// The most writes in all rounds together. The registry keeps at most a million request ids, each for a day. The
-/// remaining ids are left for the watcher and leader kill measurements.
+/// The maximum number of writes in all rounds together. Each write uses a request id. The registry keeps each id for a
+/// day, and holds at most a million. This limit leaves some ids for the measurements of watchers and of leader kills.
 const CHANGES_MAX: u64 = 900_000;
 
-/// The registry keeps at most 100,000 request ids per principal.
+/// The maximum number of writes while profiling. They all come from one principal and each uses a request id. The
+/// registry keeps at most 100,000 request ids per principal.
 const PROFILED_CHANGES_MAX: u64 = 90_000;
 
-/// The most tenants that are created through the API. More would take hours, and exceed the request id limit.
+/// The maximum number of tenants to create through the API. Creating more would take hours, and would exceed the
+/// registry's limit on request ids.
 const ONBOARDED_MAX: usize = 200_000;
-/// The write load that measures snapshots runs for 30 s (12 s with `--quick`) for every this many tenants. Larger
-/// snapshots take longer, and every node must complete several.
+/// Scales the duration of the write load that measures snapshots. The load runs for 30 s (12 s with `--quick`) per
+/// `SNAPSHOT_TENANTS` tenants. A snapshot of more tenants takes longer, and every node must complete several snapshots
+/// during the load.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]
@@ -43,7 +46,7 @@ pub struct Plan {
     pub tenants: usize,
     /// The number of tenants for `--part scale`.
     pub scale: usize,
-    /// Whether most of those tenants are copied instead of created through the API.
+    /// Whether most tenants for `--part scale` are copied instead of created through the API.
     pub is_copied: bool,
     pub etcd_version: String,
     warm_up: Duration,
@@ -79,7 +82,7 @@ impl Plan {
         self.load(READING, None)
     }
 
-    /// The read load split into slices of one second, and the number of slices.
+    /// Returns a one-second slice of the read load, and the number of slices to run.
     pub fn reading_interleaved(&self) -> (Load, u64) {
         let slice = Load { warm_up: self.warm_up / 10, measured: Duration::from_secs(1), ..self.reading() };
         (slice, self.seconds)
@@ -111,7 +114,7 @@ impl Plan {
         Load { measured: self.profiling().1, ..self.load(READING, None) }
     }
 
-    /// The profiled write load, limited to the request ids that the registry keeps for one principal.
+    /// The write load for profiling. It stops before it reaches the registry's limit on request ids per principal.
     pub fn profiled_writing(&self) -> Load {
         Load { calls_max: Some(PROFILED_CHANGES_MAX), ..self.profiled_reading() }
     }
@@ -120,7 +123,8 @@ impl Plan {
         self.load(in_flight, Some(self.changes_max()))
     }
 
-    /// The most writes in one measurement. A round has one measurement per entry of `WRITING`, and one in an open loop.
+    /// The maximum number of writes in one measurement. A round has one write measurement for each entry of `WRITING`,
+    /// plus one open-loop measurement.
     pub fn changes_max(&self) -> u64 {
         CHANGES_MAX / (self.rounds * (WRITING.len() + 1)) as u64
     }
@@ -182,7 +186,8 @@ impl Plan {
     }
 }
 
-/// The number of connections for this many watchers, rounded up to the same number for each node.
+/// The number of connections for this many watchers. It is rounded up so that every node gets the same number of
+/// connections.
 pub fn watcher_connections(watchers: usize) -> usize {
     watchers.div_ceil(WATCHERS_PER_CONNECTION).next_multiple_of(NODES)
 }

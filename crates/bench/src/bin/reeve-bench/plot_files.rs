@@ -8,10 +8,11 @@ use reeve_bench::plot::{Plot, StoredResults, all, markdown};
 
 use crate::say;
 
-/// The file in a summary's folder that holds each row's values per round.
+/// The name of the file that holds the per-round values of each row. It is in the same folder as the summary.
 pub const ROUNDS: &str = "rounds.json";
 
-/// Draws each plot whose rows the summary has. For any other plot, it reports the reason and removes the old file.
+/// Draws the plots of a summary. If a plot cannot be drawn, for example because a row is missing, prints the reason
+/// and removes the plot's old file.
 pub fn run(summary: &Path, to: &Path) -> Result<()> {
     let seen = read(summary)?;
     let at = || format!("writing plots to {}", to.display());

@@ -28,7 +28,8 @@ enum Workload {
     Resolve(resolve::Level),
 }
 
-/// Writes the folded stacks and the table into this folder. If perf cannot record, it reports that and succeeds.
+/// Profiles each load, and writes the folded stacks and `profile.md` into the folder `to`. If perf is unusable, prints
+/// the reason and returns `Ok`.
 pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Result<()> {
     let perf = match Perf::find(call_graph).await {
         Ok(perf) => perf,
@@ -93,7 +94,8 @@ async fn once(
     tokio::task::spawn_blocking(move || Stacks::of_perf(&script)).await?
 }
 
-/// Runs one load. Each attempt writes as a new principal, because request ids are limited per principal.
+/// Runs one load. Each attempt writes as a new principal, because the registry limits the number of request ids per
+/// principal.
 async fn loaded(plan: &Plan, registry: &Registry, what: Workload, attempt: usize) -> Result<Tally> {
     Ok(match what {
         Workload::Write => {

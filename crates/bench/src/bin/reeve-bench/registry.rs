@@ -64,7 +64,8 @@ impl Registry {
         Ok(Target::new(self.endpoints().await?, self.fleet.admin().clone())?)
     }
 
-    /// A load target with a new identity, because the registry limits request ids per principal.
+    /// A load target with the identity of a newly enrolled operator. Write loads use separate identities, because the
+    /// registry limits the number of request ids per principal.
     pub async fn target_as(&self, name: &str) -> Result<Target> {
         let credentials: Credentials = self.fleet.enroll(Role::Operator, name, &[]).await?;
         Ok(Target::new(self.endpoints().await?, credentials)?)
@@ -84,7 +85,7 @@ impl Registry {
         self.fleet.wait_whole().await
     }
 
-    /// Stops and starts one node after the other.
+    /// Restarts the nodes one at a time.
     pub async fn restart_each(&self) -> Result<()> {
         restart_each(&self.fleet).await
     }
@@ -119,7 +120,7 @@ pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet>
     let no_agents: [&str; 0] = [];
     let binaries = Binaries {
         registry: program.to_owned(),
-        // No agent with a PostgreSQL is started.
+        // The path is unused, because no real agent is started.
         agent: PathBuf::new(),
     };
     let fleet = Fleet::builder()
@@ -133,7 +134,7 @@ pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet>
     fleet.start().await.context("starting the registry")
 }
 
-/// Stops and starts one node after the other.
+/// Restarts the nodes one at a time.
 pub async fn restart_each(fleet: &Fleet) -> Result<()> {
     for node in fleet.nodes() {
         node.stop().await?;
@@ -158,7 +159,7 @@ fn settings() -> Table {
         [bench]
         empty = true
 
-        // Hundreds of fake agents join from one address.
+        // Raise the rate limit on joins, because hundreds of fake agents join from one address.
         [limits.rates.join]
         per_second = 20
         burst = 2000
@@ -166,7 +167,7 @@ fn settings() -> Table {
 }
 
 async fn onboard(fleet: &Fleet, count: usize) -> Result<()> {
-    // Fake agents can handle more concurrent operations than a real instance.
+    // Raise the limits, because fake agents can handle more concurrent operations than a real PostgreSQL server.
     let limits = v1::SetOperationLimitsRequest {
         request_id: reeve_client::request_id(),
         limits: Some(v1::OperationLimits { per_server: 64, per_region: 1_000 }),

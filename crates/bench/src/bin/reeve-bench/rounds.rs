@@ -26,7 +26,7 @@ struct RoundSamples {
 }
 
 impl RoundSamples {
-    /// Runs one measurement, and records it with the CPU time of `pids`. It fails if no call succeeded.
+    /// Runs one measurement, and records its results and the CPU time that `pids` used. Fails if no call succeeded.
     async fn enter(
         &mut self,
         series: &str,
@@ -37,7 +37,8 @@ impl RoundSamples {
         let tally = measure.await;
         let (took, used) = (began.elapsed(), cpu::used_by(pids)? - before);
         self.note(series, &tally)?;
-        // The CPU time includes the warm-up, so estimate the calls of the whole period from the measured rate.
+        // The CPU time includes the warm-up, but the tally does not. Use the measured rate to estimate the number of
+        // calls including the warm-up.
         let calls = tally.per_second() * took.as_secs_f64();
         self.cpu_us.push(series, used.as_secs_f64() * 1e6 / calls);
         Ok(())
@@ -87,7 +88,7 @@ const OPEN_RESOLVE: &str = "resolve at a fixed rate";
 const OPEN_GET: &str = "etcd get at a fixed rate";
 const OPEN_WRITE: &str = "write at a fixed rate";
 const OPEN_PUT: &str = "etcd put at a fixed rate";
-/// The number of concurrent writes whose throughput counts as the capacity.
+/// A system's write capacity is taken to be its throughput with this many concurrent writes.
 const CAPACITY: usize = 256;
 const EMPTY: &str = "empty";
 const BOUNDED: &str = "resolve bounded";
@@ -123,10 +124,11 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Measures etcd's reads, then resolves, then empty calls, so that resolves run next to both of their baselines.
+/// Measures Reeve's resolves and their two baselines, etcd's reads and empty calls. The order is etcd's reads,
+/// resolves, empty calls, so that the resolves are close in time to both baselines.
 ///
-/// Resolves and empty calls alternate in short slices. They differ in speed by less than a shared machine's speed
-/// varies within five seconds.
+/// Resolves and empty calls alternate in short slices, because they are almost equally fast. On a shared machine, the
+/// variation in speed within five seconds would hide the difference.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [
@@ -153,7 +155,7 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
 }
 
 /// Measures open-loop reads at 70% of each system's throughput. The throughput is measured immediately before, because
-/// a shared machine can slow down by a third within a minute. A rate from an older measurement could overload it.
+/// a shared machine can slow down by a third within a minute. An older rate could overload the system under test.
 async fn read_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,

@@ -4,8 +4,8 @@
 //! start a registry ─► load tenants ─► list ─► restart ─► write without and with snapshots ─► catch up a node ─►
 //! restart
 //! ```
-//! Tenants are created through the API, with all onboarding steps. If there are too many for that, most are copied by
-//! `tenant_copies`.
+//! Tenants are created through the API, with all onboarding steps. If that would take too long, `tenant_copies` adds
+//! most of the tenants by copying one.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -32,24 +32,28 @@ use crate::registry::{self, REGION, wait_whole};
 use crate::say;
 use crate::tenant_copies::{self, PER_PRINCIPAL, domain, slug};
 
-/// Databases that one group may hold.
+/// The maximum number of databases in one group.
 pub const GROUP_MAX: usize = 2_000;
 /// The number of concurrent onboardings.
 const ONBOARDING: usize = 256;
 const PAGE: u32 = 1_000;
-/// The first tenants, which are always created through the API. Resolving only these is the baseline for resolving all.
+/// This many tenants are always created through the API. The rate of resolves over these first tenants is the baseline
+/// for the rate over all tenants.
 const SMALL_SET: usize = 1_000;
-/// The write rate with and without snapshots. It is far below the nodes' capacity.
+/// The fixed write rate at which latency is compared with and without snapshots. It is far below the nodes' capacity.
 const WRITES_PER_SECOND: u32 = 300;
 const WRITING: usize = 256;
-/// Numbers of log entries between snapshots. With `OFTEN` a node builds them continuously, and with `NEVER` not at all.
+/// Values for the number of log entries between snapshots. With `OFTEN`, a node builds snapshots continuously. With
+/// `NEVER`, it builds no snapshots.
 const OFTEN: u64 = 1_000;
 const NEVER: u64 = 1 << 40;
 /// The default number of log entries between snapshots.
 const USUAL: u64 = 20_000;
-/// The number of writes that lengthen the log. It is more than twice the entries that a node retains when it purges its
-/// log, so that a stopped follower falls behind the purge. It is less than `USUAL`, so that it triggers no snapshot at
-/// the default setting.
+/// The number of writes that `change` makes to lengthen the log.
+///
+/// It is more than twice the number of entries that a node retains when it purges its log. The leader therefore purges
+/// entries that a stopped follower still needs. The number is also less than `USUAL`, so the writes trigger no
+/// snapshot at the default setting.
 const CHANGES: u64 = 15_000;
 /// The highest scrub rate that a node accepts.
 const SCRUB_MB_PER_S: u64 = 10_000;
@@ -168,7 +172,7 @@ pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
 #[derive(Default)]
 pub struct OnboardingTimes {
     spent: Duration,
-    /// How long each was queued.
+    /// How long each onboarding was queued.
     waited: Tally,
 }
 
@@ -208,9 +212,9 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
         Ok(tenants::has_ended(&operation).then_some(()))
     })
     .await?;
-    let ordered = operation.create_time.context("it has no creation time")?;
+    let ordered = operation.create_time.context("the operation has no creation time")?;
     let first = operation.steps.first().and_then(|step| step.start_time);
-    let first = SystemTime::try_from(first.context("it never started")?)?;
+    let first = SystemTime::try_from(first.context("the operation never started")?)?;
     let waited = first.duration_since(SystemTime::try_from(ordered)?);
     Ok(waited.unwrap_or_default())
 }
@@ -283,7 +287,7 @@ async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<Snapsho
     let with = writes(fleet, plan, "busy", tenants).await?;
     let after = snapshots(fleet).await?;
     let made = after.1 - before.1;
-    ensure!(made >= fleet.nodes().len() as f64, "only {made} snapshots were written meanwhile");
+    ensure!(made >= fleet.nodes().len() as f64, "only {made} snapshots were written during the load");
     say(&format!(
         "{made} snapshots; longest write {:.1} ms without snapshots and {:.1} ms with them",
         without.max_ms(),
@@ -315,7 +319,8 @@ async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
     Ok(sum)
 }
 
-/// The total seconds and the number of one node's snapshots. `work` is `write` or `install`.
+/// Returns the total seconds that one node spent on snapshots, and the number of snapshots. `work` is `write` or
+/// `install`.
 async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     let page = http::get(node.http(), "/metrics").await?;
     let of =
@@ -323,7 +328,8 @@ async fn snapshots_of(node: &Node, work: &str) -> Result<(f64, f64)> {
     Ok((of("sum"), of("count")))
 }
 
-/// How long a restarted follower takes to catch up from a snapshot, after the leader has purged the entries it lacks.
+/// Times how long a restarted follower takes to catch up from a snapshot. While the follower is stopped, the leader
+/// purges the log entries that the follower would need.
 async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     let leader = fleet.leader().await?.id();
     let away =
@@ -331,9 +337,9 @@ async fn catch_up(fleet: &Fleet, tenants: &[Tenant]) -> Result<Duration> {
     away.stop().await?;
     let leader = fleet.node(leader)?;
     change(fleet, "meanwhile", tenants, vec![leader.address().to_owned()]).await?;
-    // The leader purges the entries that the follower lacks only after a snapshot that includes them. With many
-    // tenants, a snapshot takes longer than the writes. So wait until no snapshot has finished for twice the usual
-    // duration.
+    // The leader purges log entries only after it has written a snapshot that includes them. With many tenants, that
+    // snapshot can still be in progress when the writes end. Assume that it is complete once no snapshot has finished
+    // for twice the mean duration of a snapshot.
     let mut since = (snapshots_of(leader, "write").await?, Instant::now());
     until_precisely("the leader's last snapshot", TIMEOUT, async || {
         let made = snapshots_of(leader, "write").await?;
@@ -410,7 +416,7 @@ async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
 }
 
 /// Like `restart_all`, but also waits until each node has opened its archive and scrubbed its files. At the default
-/// rate the scrub would run for minutes and disturb the measurement, so this start uses the highest rate.
+/// rate the scrub would run for minutes and disturb the measurement, so the nodes restart with the highest scrub rate.
 async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;
@@ -425,7 +431,7 @@ async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> 
     set(fleet, "scrub", "mb_per_s", None)
 }
 
-/// Changes a setting of every node from its next start on. `None` restores the default.
+/// Changes a setting on every node. The change takes effect at the node's next start. `None` restores the default.
 fn set(fleet: &Fleet, table: &str, key: &str, value: Option<u64>) -> Result<()> {
     for node in fleet.nodes() {
         let file = fleet.dir().join(format!("n{}/registry.toml", node.id()));

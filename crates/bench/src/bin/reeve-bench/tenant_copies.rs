@@ -1,4 +1,4 @@
-//! Writes copies of one tenant into a stopped node's folder, which is faster than creating them by API.
+//! Writes copies of one tenant into a stopped node's folder. This is faster than creating tenants through the API.
 //!
 //! ```text
 //! stop the only node ─► read its State ─► add copies ─► write it back ─► start ─► two more nodes join by snapshot
@@ -20,11 +20,13 @@ use reeve_local::Fleet;
 use reeve_registry::authority::credential;
 use reeve_registry::keys::{KeyProvider, RootKey, open_or_make};
 
-/// Requests per principal. It stays somewhat below the registry's limit on request ids.
+/// The number of requests to make as one principal. It is somewhat below the registry's limit on request ids per
+/// principal.
 pub const PER_PRINCIPAL: usize = 90_000;
-/// This many copies get a saved request id, as if they had been created today.
+/// This many copies get a saved request id. The registry keeps request ids for a day, so these copies look as if they
+/// had been created today.
 const REMEMBERED_MAX: usize = 100_000;
-/// A password of the real length.
+/// A dummy password that is as long as a real one.
 const PASSWORD: [u8; 43] = [b'p'; 43];
 /// The files in the node's folder that are removed before the new state is written.
 const REPLACED: [&str; 3] = ["snapshots", "wal", "durable.json"];

@@ -1,4 +1,4 @@
-//! Measures the delay from a write to its delivery at 1,000 and 10,000 watchers of each cluster.
+//! Measures how long a write takes to reach the watchers. Each cluster is measured with 1,000 and with 10,000 watchers.
 
 use anyhow::{Result, ensure};
 use etcd_client::{Client, WatchOptions, WatchStream, Watcher};
@@ -17,8 +17,8 @@ use crate::registry::{Registry, failed};
 use crate::say;
 
 const OPENING: usize = 64;
-/// The smallest latency that is reported for either system. On one machine, scheduling decides whether a change reaches
-/// a watcher before or after its acknowledgement, so smaller values are noise.
+/// The smallest latency that is reported for either system. Smaller values are noise. On a single machine, thread
+/// scheduling decides whether a watcher receives a change before or after the writer receives the acknowledgement.
 const RESOLUTION_MS: f64 = 1.0;
 
 pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&'static str, Row)>> {
@@ -33,7 +33,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     Ok(rows)
 }
 
-/// Returns two rows: the delay from the acknowledgement, and the delay from the call.
+/// Returns two rows. The first measures the delay from the write's acknowledgement, and the second from the start of
+/// the write call.
 async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<[Row; 2]> {
     let mut book = WatchSamples::default();
     for round in 1..=plan.rounds {
@@ -84,7 +85,7 @@ async fn of_etcd(watchers: usize, plan: &Plan, etcd: &Etcd) -> Result<WatchLaten
     let watching = plan.watching(watchers);
     let clients = etcd.clients(watcher_connections(watchers)).await?;
     let (tell, hear) = mpsc::unbounded_channel();
-    // Dropping this at the end stops the watchers.
+    // The watchers stop when this set is dropped at the end of the function.
     let mut listening = JoinSet::new();
     for (watcher, stream) in open(&clients, watching.watchers).await? {
         listening.spawn(listen(watcher, stream, tell.clone()));
@@ -111,14 +112,14 @@ async fn open(clients: &[Client], count: usize) -> Result<Vec<(Watcher, WatchStr
     stream::iter(opening).buffer_unordered(OPENING).try_collect().await
 }
 
-/// Forwards a stream's events. It keeps `_watcher`, because dropping that would cancel the watch.
+/// Forwards a stream's events to `tell`. The function owns `_watcher`, because dropping it would cancel the watch.
 async fn listen(_watcher: Watcher, mut stream: WatchStream, tell: mpsc::UnboundedSender<WatcherEvent>) {
     loop {
         let received = match stream.message().await {
             Ok(Some(received)) => received,
             Ok(None) => break,
             Err(error) => {
-                // The receiver is gone once the run is over.
+                // Ignore a failed send, because the receiver is dropped when the run is over.
                 let _ = tell.send(WatcherEvent::Ended(reason_of(&error)));
                 return;
             }

@@ -1,7 +1,7 @@
 //! Compiles `reeve/**/*.proto` without protoc. It also generates an enum of all RPCs, and `Debug` implementations that
 //! hide secrets.
 //!
-//! Authorization matches on the enum, so an RPC without a rule fails the build.
+//! The authorization code matches exhaustively on the enum, so the build fails if an RPC has no authorization rule.
 
 mod services;
 
@@ -10,8 +10,8 @@ use std::{collections::HashMap, env, fmt::Write, fs, path::Path, path::PathBuf};
 use prost::Message;
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-/// The fields that hold a secret. Protobuf's own option for them, `debug_redact`, is not used because clients compile
-/// these files too, and some versions of protoc, such as Debian 12's, refuse it.
+/// The fields that hold a secret. We do not mark them with Protobuf's `debug_redact` option. Clients compile the
+/// `.proto` files too, and some versions of protoc, such as Debian 12's, reject that option.
 const SECRETS: [&str; 13] = [
     "bearer_token",
     "client_key_pem",
@@ -63,8 +63,8 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Keeps only the source locations that have a comment. The others take most of the time to decode, and have no use
-/// without the source files.
+/// Keeps only the source locations that have a comment. Locations without a comment account for most of the
+/// descriptors' decoding time, and are useless without the source files.
 fn without_bare_locations(mut set: FileDescriptorSet) -> FileDescriptorSet {
     for info in set.file.iter_mut().flat_map(|file| &mut file.source_code_info) {
         info.location.retain(|location| {
@@ -89,7 +89,7 @@ fn with_secrets(set: &FileDescriptorSet) -> impl Iterator<Item = &DescriptorProt
     messages(set).filter(|message| message.field.iter().any(is_secret))
 }
 
-/// Generates a `Debug` for each message with a secret, which prints the secret as `***`.
+/// Generates a `Debug` impl for each message that has a secret. The impl prints the secret as `***`.
 fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut impls = String::new();
     for message in with_secrets(set) {
@@ -112,7 +112,8 @@ fn redacted(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     Ok(impls)
 }
 
-/// Generates a `CanonicalRequest` for each write request, except the one that `src/canonical.rs` implements.
+/// Implements `CanonicalRequest` for each write request. `UpdateTenantRequest` is skipped, because `src/canonical.rs`
+/// has a handwritten impl for it.
 fn canonical(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut impls = String::new();
     for message in messages(set) {
@@ -136,7 +137,7 @@ fn canonical(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     Ok(impls)
 }
 
-/// One variant for each RPC of `reeve.v1`, named service + method.
+/// Generates the enum `Rpc`. It has one variant for each RPC of `reeve.v1`, named after the service and the method.
 fn rpc_enum(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut variants = String::new();
     let (mut paths, mut from, mut all) = (String::new(), String::new(), String::new());
@@ -156,13 +157,13 @@ fn rpc_enum(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
         "/// Every RPC of the public API.\n\
          #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]\n\
          pub enum Rpc {{\n{variants}}}\n\n\
-         impl Rpc {{\n    /// All of them, in the order of the files.\n    pub const ALL: &[Rpc] = &[{all}];\n\n\
-         /// The HTTP/2 path it is called by.\n    pub fn path(self) -> &'static str {{\n        match self {{\n{paths}        }}\n    }}\n\n\
-         /// Reads an HTTP/2 path.\n    pub fn from_path(path: &str) -> Option<Rpc> {{\n        Some(match path {{\n{from}            _ => return None,\n        }})\n    }}\n}}\n"
+         impl Rpc {{\n    /// All RPCs, in the order of the `.proto` files.\n    pub const ALL: &[Rpc] = &[{all}];\n\n\
+         /// The HTTP/2 path of this RPC.\n    pub fn path(self) -> &'static str {{\n        match self {{\n{paths}        }}\n    }}\n\n\
+         /// The RPC that has this HTTP/2 path.\n    pub fn from_path(path: &str) -> Option<Rpc> {{\n        Some(match path {{\n{from}            _ => return None,\n        }})\n    }}\n}}\n"
     ))
 }
 
-/// A `Signature` for each RPC of every package.
+/// Generates a `Signature` for each RPC of every package.
 fn signatures(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let mut request_ids = HashMap::new();
     for file in &set.file {
@@ -190,6 +191,6 @@ fn signatures(set: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
         }
     }
     Ok(format!(
-        "impl Signature {{\n/// Every RPC, the internal ones too.\npub const ALL: &[Signature] = &[{list}];\n}}\n"
+        "impl Signature {{\n/// Every RPC, public or internal.\npub const ALL: &[Signature] = &[{list}];\n}}\n"
     ))
 }

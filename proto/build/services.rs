@@ -1,7 +1,7 @@
-//! Generates tonic's clients and servers, and replaces the bodies of their unary calls with calls of `src/unary.rs`.
+//! Generates tonic's clients and servers, then rewrites their unary methods to call the functions in `src/unary.rs`.
 //!
-//! Names and signatures stay tonic's, because `reeve_client::grpc` exports them. If a new tonic generates other text,
-//! the build fails here.
+//! The generated names and signatures are left unchanged, because `reeve_client::grpc` exports them. The rewrite
+//! searches tonic's output as text. If a new version of tonic changes that text, the build fails here.
 
 use prost_build::{Method, Service, ServiceGenerator};
 
@@ -61,7 +61,7 @@ fn server_body(method: &str) -> String {
     )
 }
 
-/// Replaces what is inside the first pair of braces after `head`.
+/// Replaces the contents of the first pair of braces after `head`.
 fn replace_block(code: &mut String, head: &str, body: &str) {
     let block = code.find(head).and_then(|head| {
         let start = head + code[head..].find('{')? + 1;

@@ -1,4 +1,4 @@
-//! Carries the caller's reason for a change in the call's metadata, so that every call can have one.
+//! Sends the caller's reason for making a change. The reason travels in gRPC metadata, so any call can carry a reason.
 
 use tonic::Request;
 use tonic::metadata::MetadataValue;

@@ -17,11 +17,11 @@ use crate::v1::{
 };
 use crate::values::time;
 
-/// The start of the signed bytes. It prevents a signature that the agent made for another purpose from passing as a
-/// segment's.
+/// The start of the signed bytes. With this prefix, a signature that the agent made for another purpose cannot be
+/// reused as the signature of a segment.
 const PREFIX: &[u8] = b"reeve audit segment, format 1\0";
 
-/// The newest segment of a chain. Before the first, `sequence` is 0 and `hash` is empty.
+/// Identifies the newest segment of a chain. If the chain has no segment yet, `sequence` is 0 and `hash` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     /// 32 hex digits.
@@ -63,7 +63,7 @@ impl Checked {
         }
     }
 
-    /// Whether it is the next segment of that chain.
+    /// Whether this segment comes directly after `head` in the same chain.
     pub fn follows(&self, head: &Head) -> bool {
         self.header.chain_id == head.chain_id
             && head.sequence.checked_add(1) == Some(self.header.sequence)
@@ -112,7 +112,7 @@ pub fn seal(
     (segment, head)
 }
 
-/// Signs it with the agent's current key. The segment's hash does not change.
+/// Signs the segment with the agent's current key. The segment's hash does not change.
 pub fn sign(segment: &mut AuditSegment, agent: &Credentials, now: Stamp) -> Result<(), credentials::Error> {
     segment.sign_time_ms = now.0;
     (segment.signature, segment.certificates) = agent.sign(&signed_bytes(segment))?;
@@ -120,7 +120,8 @@ pub fn sign(segment: &mut AuditSegment, agent: &Credentials, now: Stamp) -> Resu
 }
 
 /// Checks the signature and the parts that are present. Without `roots_pem`, the issuer of the signer's certificate is
-/// not checked, so the caller must know the segment's hash or its sender from elsewhere.
+/// not checked, so anyone could have signed. The caller must then verify the segment's hash or its sender in some
+/// other way.
 pub fn check(segment: &AuditSegment, roots_pem: Option<&str>) -> Result<Checked, Error> {
     let header = AuditSegmentHeader::decode(segment.header.as_slice()).map_err(|_| Error::Header)?;
     if !is_well_formed(&header) {

@@ -1,4 +1,6 @@
-//! Exposes the fields of a write request that are left out or sorted before it is hashed to recognize a retry.
+//! Prepares a write request for hashing. The hash is used to recognize a retry of the same request.
+//!
+//! Some fields must be left out or sorted before hashing, and [`CanonicalRequest`] gives access to them.
 //!
 //! The build script implements the trait for each request that has `request_id` and `validate_only`.
 
@@ -16,7 +18,7 @@ pub trait CanonicalRequest: Message + Clone {
     /// The dry-run flag. A dry run and the real request count as the same request.
     fn validate_only(&mut self) -> &mut bool;
 
-    /// The etag, which is not hashed: a caller that retries after a lost response may have read a newer one.
+    /// The etag. It is not hashed, because a caller that retries after a lost response may send a newer etag.
     fn etag(&mut self) -> Option<&mut String> {
         None
     }

@@ -1,7 +1,7 @@
 //! The protobuf codec of every generated client and service.
 //!
 //! It is tonic's codec with smaller initial buffers. tonic allocates 8 KiB for reading and 8 KiB for writing on each
-//! side of each call, so hundreds of concurrent calls evict each other from the CPU cache.
+//! side of each call. With hundreds of concurrent calls, those buffers evict each other from the CPU cache.
 
 use std::marker::PhantomData;
 
@@ -9,8 +9,10 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// The initial size of a buffer, enough for a typical message. It grows for a larger one. Do not go below 1 KiB:
-/// `BytesMut` would not remember the capacity, and a stream's later messages would start from an empty buffer.
+/// The initial size of a buffer, enough for a typical message. The buffer grows for a larger message.
+///
+/// Do not go below 1 KiB. `BytesMut` does not remember a smaller initial capacity, so a stream's later messages would
+/// start with an empty buffer.
 const USUAL_BYTES: usize = 1 << 10;
 /// How many bytes of a stream are buffered before they are sent. This is tonic's default.
 const GATHERED_BYTES_MAX: usize = 32 << 10;

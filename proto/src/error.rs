@@ -8,7 +8,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 pub use crate::v1::ErrorReason as Reason;
 
-/// The domain of every reason.
+/// The `domain` field of every `ErrorInfo` that Reeve sends.
 pub const DOMAIN: &str = "reeve.dev";
 
 /// A reason's name on the wire, such as `TENANT_NOT_FOUND`.
@@ -91,7 +91,7 @@ fn pause(reason: Reason) -> Option<Duration> {
     })
 }
 
-/// The advice that is appended to the message of an error with this reason. Callers must not include it themselves.
+/// The advice for an error with this reason. It is appended to the message automatically, so callers must not add it.
 pub fn next_step(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::TenantNotFound => "`reeve tenant ls` lists the tenants that you can access",
@@ -118,7 +118,7 @@ fn usual_field(reason: Reason) -> Option<&'static str> {
     })
 }
 
-/// Copies a status, and adds the name of the field that it is about.
+/// Copies a status, and adds the name of the request field that the error refers to.
 pub fn about(status: &Status, field: &str) -> Status {
     let ErrorDetail { reason, mut metadata, .. } = info(status);
     metadata.insert("field".to_owned(), field.to_owned());
@@ -186,7 +186,7 @@ fn build_status(
 /// The details of a status, as a client reads them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorDetail {
-    /// The reason, or `Unspecified` if the status has none of Reeve's.
+    /// The reason, or `Unspecified` if the status carries no known Reeve reason.
     pub reason: Reason,
     /// Identifies the resource or field concerned.
     pub metadata: HashMap<String, String>,
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_survives_the_wire() {
+    fn a_reason_can_be_read_back_from_a_status() {
         let sent = status(Reason::ClaimTaken, "taken", &[("claim", "domain a.vn")]);
         let read = info(&sent);
         assert_eq!(sent.code(), Code::AlreadyExists);

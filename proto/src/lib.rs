@@ -1,4 +1,4 @@
-//! Generated gRPC code, and its errors. Conversions to domain types are in `reeve-convert`.
+//! The generated gRPC code and the API's errors. Conversions to domain types are in `reeve-convert`.
 
 pub mod audit_reason;
 pub mod audit_segment;

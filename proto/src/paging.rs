@@ -4,9 +4,9 @@ use tonic::{Response, Status};
 
 use crate::v1;
 
-/// Calls `fetch` with each page token, beginning with the empty one, and joins the pages.
+/// Calls `fetch` with each page token, beginning with the empty token, and joins the pages.
 ///
-/// Fields other than the entries, such as `freshness`, are those of the last page.
+/// All fields except the entries, such as `freshness`, are taken from the last page.
 pub async fn all<P: Page, F>(mut fetch: impl FnMut(String) -> F) -> Result<P, Status>
 where
     F: Future<Output = Result<Response<P>, Status>>,
@@ -14,9 +14,9 @@ where
     at_least(usize::MAX, move |page_token, _| fetch(page_token)).await
 }
 
-/// Like [`all`], but stops when it has `count` entries or more. `fetch` also gets the number that is still missing.
+/// Like [`all`], but stops when it has `count` entries or more. `fetch` also receives the number of missing entries.
 ///
-/// The result has a `next_page_token` if the list goes on.
+/// The result has a `next_page_token` if the list has more entries.
 pub async fn at_least<P: Page, F>(
     count: usize,
     mut fetch: impl FnMut(String, usize) -> F,
@@ -40,11 +40,12 @@ pub trait Page {
     /// The number of entries.
     fn count(&self) -> usize;
 
-    /// This page, with the entries of `earlier` before its own.
+    /// Prepends the entries of `earlier` to this page.
     fn after(self, earlier: Self) -> Self;
 }
 
-/// Each line names a response, the field with its entries, and any field that runs parallel to the entries.
+/// Implements `Page`. Each line names a response, the field with its entries, and any other field that has one element
+/// per entry.
 macro_rules! pages {
     ($($response:ident: $entries:ident $(, $parallel:ident)*;)*) => {$(
         impl Page for v1::$response {

@@ -1,4 +1,4 @@
-//! `Debug` implementations that omit the secrets in messages, so that they are safe to log.
+//! `Debug` implementations that omit secrets, so that messages are safe to log.
 
 include!(concat!(env!("OUT_DIR"), "/redacted.rs"));
 

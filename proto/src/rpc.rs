@@ -2,7 +2,8 @@
 
 include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
 
-/// What a client needs to know about an RPC. Decoding the descriptors instead would delay each program's first call.
+/// The properties of an RPC that a client needs. They are generated at build time, because decoding the descriptors at
+/// run time would delay each program's first call.
 #[derive(Clone, Copy, Debug)]
 pub struct Signature {
     /// `/PACKAGE.SERVICE/NAME`.
@@ -10,6 +11,6 @@ pub struct Signature {
     pub name: &'static str,
     pub client_streaming: bool,
     pub server_streaming: bool,
-    /// The number of the request's field `request_id`, if it has one.
+    /// The field number of `request_id`, if the request has that field.
     pub request_id_field: Option<u32>,
 }

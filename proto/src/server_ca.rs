@@ -1,11 +1,11 @@
-//! Omits the database servers' CA certificate from a resolution when the client already has it.
+//! Omits the database servers' CA certificate from a `Resolution` when the client already has that certificate.
 //!
 //! The certificate seldom changes, and makes up three quarters of a resolution's size.
 //!
 //! ```text
 //! client: known() ─► SHA-256 in the request ─► node: unless_known() ─► client: complete() restores the CA
 //! ```
-//! If the client sends no hash, or the node is of an older release, every response carries the full certificate.
+//! If the client sends no hash, or the node runs an older release, every response carries the full certificate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use reeve_types::digest::{self, Hash};
 use crate::v1;
 use crate::v1::watch_response::Event;
 
-/// The `server_ca_pem` that was seen last, so that it is hashed once.
+/// Caches the most recent `server_ca_pem` and its hash, so that the same certificate is not hashed again.
 #[derive(Debug, Default)]
 pub struct ServerCaCache(ArcSwapOption<HashedPem>);
 
@@ -31,19 +31,19 @@ struct HashedPem {
 }
 
 impl KnownCa {
-    /// For `known_ca_pem_sha256`; empty while none is known.
+    /// The value for the request field `known_ca_pem_sha256`. It is empty if the client has no CA yet.
     pub fn sha256(&self) -> Vec<u8> {
         self.0.as_ref().map_or_else(Vec::new, |ca| ca.sha256.to_vec())
     }
 }
 
 impl ServerCaCache {
-    /// The CA whose hash a client can send now.
+    /// The currently cached CA. A client sends its hash with the next request.
     pub fn known(&self) -> KnownCa {
         KnownCa(self.0.load_full())
     }
 
-    /// The text that a node sends for this CA: empty if the client sent its hash.
+    /// The PEM text that a node sends for this CA. It is empty if the client sent this CA's hash.
     pub fn unless_known<'a>(&self, pem: &'a str, known: Option<Hash>) -> &'a str {
         match known.is_some_and(|known| known == self.see(pem)) {
             true => "",
@@ -51,8 +51,10 @@ impl ServerCaCache {
         }
     }
 
-    /// Restores an omitted CA, or remembers one that was sent. `named` is the CA whose hash the request carried. The CA
-    /// is restored from it and not from the cache, because a concurrent call may have cached another CA meanwhile.
+    /// Fills in the CA if the node omitted it, and otherwise caches the CA that the node sent.
+    ///
+    /// `named` is the CA whose hash the request carried. An omitted CA is copied from `named` and not from the cache,
+    /// because a concurrent call may have cached another CA meanwhile.
     pub fn complete(&self, resolution: &mut v1::Resolution, named: &KnownCa) {
         match (resolution.server_ca_pem.is_empty(), &named.0) {
             (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
@@ -71,13 +73,13 @@ impl ServerCaCache {
     }
 }
 
-/// The CAs of external providers that have arrived in one stream or batch, by their SHA-256. With `external_ca_once`,
-/// the node sends each CA only the first time, so the client must remember it.
+/// The external providers' CAs that the client has received in one stream or batch, keyed by SHA-256. With
+/// `external_ca_once`, the node sends each CA only the first time, so the client must remember it.
 #[derive(Debug, Default)]
 pub struct ExternalCas(HashMap<Vec<u8>, String>);
 
 impl ExternalCas {
-    /// Remembers a provider's CA, or fills in an omitted one that was sent earlier.
+    /// Remembers the provider's CA if the node sent it. Otherwise fills in the CA from an earlier resolution.
     pub fn complete(&mut self, resolution: &mut v1::Resolution) {
         let (sha256, pem) = (&resolution.external_ca_sha256, &mut resolution.server_ca_pem);
         if sha256.is_empty() {
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_restored_ca_is_the_one_in_the_request_despite_concurrent_calls() {
+    fn an_omitted_ca_is_restored_correctly_after_a_concurrent_call_cached_another_ca() {
         let (node, behind, caller) =
             (ServerCaCache::default(), ServerCaCache::default(), ServerCaCache::default());
         answer(&node, "old", &caller, &caller.known());

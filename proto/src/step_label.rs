@@ -1,6 +1,6 @@
-//! The labels of operations' steps, for the CLI and the console.
+//! The labels that the CLI and the console show for the steps of an operation.
 
-/// A step's name in plain words, at most 18 characters long. JSON and YAML keep the name itself.
+/// A step's name in plain words, at most 18 characters long. JSON and YAML output shows the original name instead.
 pub fn step_label(name: &str) -> String {
     let label = match name {
         "open_doors" => "allow logins",

@@ -1,7 +1,7 @@
-//! Carries the unary calls of all generated clients and servers as bytes.
+//! Sends and serves the unary calls of all generated clients and servers, with the messages already encoded as bytes.
 //!
-//! tonic's transport is generic over a call's messages, so it would be compiled again for each of over 200 calls.
-//! `build/services.rs` makes the generated code use these functions instead.
+//! tonic's transport code is generic over the message types, so it would be compiled separately for each of over 200
+//! RPCs. To avoid that, `build/services.rs` makes the generated code call these functions.
 
 use std::convert::Infallible;
 
@@ -32,7 +32,7 @@ where
     client.unary(request, PathAndQuery::from_static(path), Raw).await
 }
 
-/// What a generated server was configured with.
+/// The configuration of a generated server.
 pub(crate) struct Settings {
     pub accept_compression: EnabledCompressionEncodings,
     pub send_compression: EnabledCompressionEncodings,
@@ -91,8 +91,8 @@ pub(crate) fn decode_response<M: Message + Default>(
     Ok(Response::from_parts(metadata, decode(&bytes)?, extensions))
 }
 
-/// Decodes from `&[u8]` rather than `Bytes`. The decoder is generic over the buffer type and most other code passes a
-/// slice, so this way it is compiled only once for each message.
+/// Decodes from `&[u8]` rather than `Bytes`. prost's decoder is generic over the buffer type, and most other code
+/// passes a slice. Passing a slice here too avoids compiling a second decoder for each message.
 fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Status> {
     M::decode(bytes).map_err(undecodable)
 }

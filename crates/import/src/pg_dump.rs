@@ -8,19 +8,19 @@ use reeve_database::online::source::APPLICATION_NAME;
 pub const INSTALL: &str =
     "install PostgreSQL's client (Debian: postgresql-client), of the source's version or later";
 
-/// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. Its messages go to standard
-/// error.
+/// Reads the output of `pg_dump`, and returns an error at the end if `pg_dump` failed. `pg_dump` prints its own
+/// messages to standard error.
 pub(crate) struct PgDump(Child);
 
 impl PgDump {
-    /// Dumps the whole database, or only these tables, each given by its schema and name. `snapshot` is one that a
-    /// replication slot has exported.
+    /// Dumps `tables`, each given by its schema and name, or the whole database if `tables` is empty. `snapshot` is
+    /// the id of a snapshot that a replication slot has exported.
     pub(crate) fn start(url: &str, snapshot: Option<&str>, tables: &[(&str, &str)]) -> io::Result<PgDump> {
         let mut command = Command::new("pg_dump");
-        // Quote all names, because the tenant's server may be of a later major version that reserves more words.
+        // Quote all names, because the tenant's server may run a later major version that reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
-            // The server converts the streamed changes to UTF-8, so let it convert these rows too.
+            // The server converts the streamed changes to UTF-8, so let it convert the dump's rows too.
             command.args(["--snapshot", id, "--encoding=UTF8", "--no-password"]);
             command.env("PGAPPNAME", APPLICATION_NAME);
         }
@@ -31,7 +31,7 @@ impl PgDump {
         command.stdout(Stdio::piped()).spawn().map(PgDump)
     }
 
-    /// The major version of this machine's `pg_dump`, if it has one.
+    /// The major version of this machine's `pg_dump`, or `None` if `pg_dump` is not installed.
     pub(crate) fn major() -> Option<i32> {
         let output = Command::new("pg_dump").arg("--version").output().ok()?;
         let text = String::from_utf8_lossy(&output.stdout);
@@ -52,7 +52,7 @@ impl Read for PgDump {
 
 impl Drop for PgDump {
     fn drop(&mut self) {
-        // It has usually ended already.
+        // Ignore errors, because the process has usually exited already.
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }

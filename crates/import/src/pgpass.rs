@@ -48,7 +48,7 @@ impl PasswordFile {
     }
 }
 
-/// Splits a line at the colons that no backslash precedes.
+/// Splits a line at each colon that is not escaped with a backslash.
 fn fields(line: &str) -> Vec<Zeroizing<String>> {
     let (mut fields, mut field) = (Vec::new(), Zeroizing::new(String::new()));
     let mut chars = line.chars();
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_matching_line_counts() {
+    fn the_first_matching_line_is_used() {
         let text = "\u{feff}h:1:db:u:first\r\n#h:2:*:u:comment\nshort:line\nh:*:*:u:a\\:b\\\\\n\\:\\:1:*:*:*:six\n\
             localhost:*:d:*:socket\n";
         let file = PasswordFile(Zeroizing::new(text.to_owned()));

@@ -1,4 +1,4 @@
-//! Posts messages that are signed as [Standard Webhooks](https://www.standardwebhooks.com) specifies.
+//! Posts messages that are signed according to [Standard Webhooks](https://www.standardwebhooks.com).
 //!
 //! The caller checks the URL against the allowed hosts. An [`Endpoint`] then connects to that host and to no other: it
 //! uses no proxy, follows no redirect, and refuses a name that resolves to a loopback or link-local address.
@@ -26,7 +26,8 @@ use crate::http_client::{self, RequestError};
 use crate::sink_tls::Tls;
 
 const SECRET_PREFIX: &str = "whsec_";
-/// A request gets one extra timeout period for each full MiB of the body, because a large event cannot be split.
+/// A request gets one extra timeout period for each full MiB of the body. A large event cannot be split into smaller
+/// requests, so it needs more time.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
 const TIMEOUTS_MAX: usize = 10;
 
@@ -35,7 +36,7 @@ pub fn secret_text(key: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(format!("{SECRET_PREFIX}{}", STANDARD.encode(key)))
 }
 
-/// The key of a secret in its text form.
+/// Decodes the key from a signing secret in text form.
 pub fn secret_key(secret: &str) -> Option<Zeroizing<Vec<u8>>> {
     let encoded = secret.strip_prefix(SECRET_PREFIX)?;
     STANDARD.decode(encoded).ok().map(Zeroizing::new)
@@ -49,11 +50,11 @@ pub fn sign(key: &[u8], id: &str, timestamp: u64, body: &[u8]) -> String {
     format!("v1,{}", STANDARD.encode(mac.sign().as_ref()))
 }
 
-/// Why a message was not accepted. It never repeats a credential, the URL's path or the response's body.
+/// Why a message was not accepted. The error never contains a credential, the URL's path or the response's body.
 #[derive(Debug)]
 pub struct PostError {
     pub failure: Failure,
-    /// The pause that the response asks for.
+    /// The delay that the response's `Retry-After` header asks for.
     pub retry_after: Option<Duration>,
     advice: Option<&'static str>,
 }
@@ -87,7 +88,7 @@ impl std::error::Error for PostError {}
 /// How an endpoint and its sender authenticate each other. Each field may be empty.
 #[derive(Clone, Copy, Default)]
 pub struct Credentials<'a> {
-    /// Empty: the public CAs and this host's.
+    /// The CAs to trust. If this is empty, the public CAs and this host's CAs are trusted.
     pub ca_pem: &'a str,
     /// A client certificate, its chain and its key.
     pub identity_pem: &'a str,
@@ -105,8 +106,8 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// `url` is the normalised URL that the check of allowed hosts returns. `timeout` limits the total time of a
-    /// request of up to 1 MiB.
+    /// The caller must first check the URL against the allowed hosts, and pass the normalised URL that the check
+    /// returns. `timeout` limits the total time of a request of up to 1 MiB.
     pub fn new(url: &str, credentials: Credentials<'_>, timeout: Duration) -> Result<Endpoint, String> {
         let url = Url::parse(url).map_err(|error| format!("the URL is not valid: {error}"))?;
         let tls = Tls::new(credentials.ca_pem, credentials.identity_pem)?;
@@ -155,7 +156,8 @@ impl Endpoint {
         let advice = match status.as_u16() {
             401 if self.authorization.is_some() => Some("check the bearer token and the signing secret"),
             401 => Some("check the signing secret, or give a token with --bearer-token-file"),
-            // nginx completes the handshake, and then answers 400, 495 or 496.
+            // If the client certificate is missing or invalid, nginx still completes the handshake, and then responds
+            // with 400, 495 or 496.
             400 | 403 | 495 | 496 => self.tls.client_certificate_advice(),
             _ => None,
         };
@@ -199,8 +201,8 @@ pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     Some(until.duration_since(date.unwrap_or(now)).unwrap_or_default())
 }
 
-/// Resolves an allowed host to the addresses that may be connected to. An IP address is returned unfiltered, because an
-/// admin allowed it explicitly.
+/// Resolves an allowed host, and drops the addresses that `may_resolve_to` rejects. If `host` is itself an IP address,
+/// it is returned unchecked, because an admin allowed that address explicitly.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
@@ -247,7 +249,7 @@ mod tests {
 
     /// The test vector of the specification's reference libraries.
     #[test]
-    fn the_signature_is_that_of_standard_webhooks() {
+    fn the_signature_matches_the_standard_webhooks_test_vector() {
         let secret = ["whsec", "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"].join("_");
         let key = secret_key(&secret).unwrap();
         assert_eq!(*secret_text(&key), secret);

@@ -1,7 +1,7 @@
 //! A deterministic SHA-256 of any serializable value.
 //!
 //! Values are fed through a serializer that writes type tags and lengths, so that no two different values
-//! feed the same bytes. Maps are hashed in their own order: use ordered maps only.
+//! produce the same bytes. Maps are hashed in iteration order, so use only ordered maps.
 
 use std::fmt::{self, Display};
 use std::sync::OnceLock;
@@ -22,7 +22,7 @@ pub fn of_large<T: Serialize + ?Sized>(value: &T, between: fn()) -> Hash {
     let mut hasher = Hasher::new(between);
     match value.serialize(&mut hasher) {
         Ok(()) => hasher.finish(),
-        // Only a Serialize impl of ours that returns a custom error could get here, and none does.
+        // This happens only if a `Serialize` impl returns a custom error. None of our impls does that.
         Err(HashError(message)) => Sha256::digest(message).into(),
     }
 }
@@ -83,7 +83,7 @@ struct Hasher {
 
 /// The size of the buffer.
 const GATHERED_MAX: usize = 1024;
-/// `between` is called after this many buffers. Hashing them takes about a quarter of a millisecond.
+/// `between` is called each time this many buffers have been hashed, which takes about a quarter of a millisecond.
 const PIECE: usize = 128;
 /// The size of a value's tag and length.
 const HEAD: usize = 9;
@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_values_feed_different_bytes() {
+    fn different_values_have_different_digests() {
         assert_ne!(of(&("ab", "c")), of(&("a", "bc")));
         assert_ne!(of(&vec![vec![1u8], vec![]]), of(&vec![vec![], vec![1u8]]));
         assert_ne!(of(&Some(0u8)), of(&None::<u8>));

@@ -8,7 +8,8 @@ use arrayvec::ArrayString;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Milliseconds since the Unix epoch, as the leader wrote them into a log entry. They never decrease along the log.
+/// A time in milliseconds since the Unix epoch, written into a log entry by the leader. A later entry never has an
+/// earlier time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp(pub u64);
 
@@ -36,7 +37,7 @@ impl Stamp {
         (months / 12, months % 12 + 1, day_of_year - (153 * month_of_year + 2) / 5 + 1)
     }
 
-    /// In RFC 3339, with milliseconds.
+    /// This time in RFC 3339 format, with milliseconds.
     pub fn rfc3339(self) -> String {
         let ((year, month, day), seconds) = (self.date(), self.0 / 1_000);
         let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
@@ -85,8 +86,8 @@ number!(
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal, $digits:literal) => {
         $(#[$doc])*
-        // Stored inline: maps clone their keys on each change, and each clone of an `Arc<str>` would update its
-        // reference count.
+        // The text is stored inline, not in an `Arc<str>`. The registry's maps clone their keys on each change, and
+        // each clone of an `Arc` would update a reference count.
         #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
         pub struct $name(ArrayString<{ $prefix.len() + $digits }>);
 
@@ -157,8 +158,8 @@ macro_rules! hex_id {
     };
 }
 
-/// An id's digits as one number that sorts like the text. A map lookup compares about a dozen keys, and comparing
-/// strings would need a function call for each.
+/// An id's digits as one number that sorts like the text. This speeds up map lookups. A lookup compares about a dozen
+/// keys, and each comparison of strings would need a function call.
 #[inline]
 fn rank<const DIGITS: usize>(id: &str) -> u128 {
     let mut rank = [0; size_of::<u128>()];
@@ -238,7 +239,7 @@ hex_id!(
     16
 );
 hex_id!(
-    /// A session. The id is the start of its secret's hash.
+    /// A session. The id is a prefix of the hash of the session's secret.
     SessionId,
     "s_",
     16
@@ -276,7 +277,7 @@ pub struct IdError {
     expected: &'static str,
 }
 
-/// The id that a caller gives to a mutating request, so that it can be retried safely.
+/// The id that a caller gives to a mutating request, so that the request can be retried safely.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct RequestId(Arc<str>);
 
@@ -337,9 +338,9 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_in_the_order_of_their_texts() {
+    fn ids_sort_like_their_text() {
         fn hold<T: Ord + fmt::Display>(make: fn(u64) -> T) {
-            // At each position, try the smallest and the largest decimal digit and letter.
+            // At each position, try the extremes of the decimal digits (0, 1, 9) and of the letters (a, f).
             let numbers = (0..16).flat_map(|position| [0, 1, 9, 10, 15].map(|digit| digit << (4 * position)));
             let ids: Vec<T> = numbers.flat_map(|number: u64| [number, !number]).map(make).collect();
             for (one, other) in ids.iter().flat_map(|one| ids.iter().map(move |other| (one, other))) {

@@ -1,4 +1,4 @@
-//! Ids, validated values, digests and encrypted secrets: what a client needs of the registry's types.
+//! The registry's types that a client also needs: ids, validated values, digests and encrypted secrets.
 //!
 //! Like `reeve-domain`, which re-exports these modules, this crate does no I/O.
 

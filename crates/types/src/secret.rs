@@ -1,14 +1,14 @@
-//! Encrypted secrets. The domain stores them and cannot decrypt them.
+//! Encrypted secrets. `reeve-domain` stores them, but cannot decrypt them.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A secret that was encrypted before it entered the Raft log. Its `aad` names what the secret belongs to, so two
-/// secrets cannot be swapped.
+/// A secret that was encrypted before it entered the Raft log. Its additional authenticated data (`aad`) names the
+/// secret's owner, so one secret cannot be substituted for another.
 ///
-/// It uses a single allocation, because a registry holds three for each tenant.
+/// All parts share a single allocation to save memory, because a registry holds three secrets for each tenant.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Sealed {
     version: u32,
@@ -19,15 +19,15 @@ pub struct Sealed {
     bytes: Box<[u8]>,
 }
 
-/// The parts of an envelope.
+/// The parts of an encrypted secret, which together are called its envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename = "Sealed")]
 pub struct Parts<'a> {
-    /// The id of the key that encrypted it.
+    /// The id of the key that encrypted the secret.
     pub kid: &'a str,
-    /// Layout of the envelope.
+    /// The version of the envelope's layout.
     pub version: u32,
-    /// Never used twice with one key.
+    /// The nonce. It is never used twice with the same key.
     pub nonce: &'a [u8],
     /// The additional authenticated data, for example `credential/t_0123456789ab/a/1`.
     pub aad: &'a str,
@@ -70,7 +70,7 @@ impl Sealed {
     }
 }
 
-/// Converts back a part that `Sealed::new` received as a string.
+/// Converts the key id or the aad back to a string. The bytes are valid UTF-8, because `Sealed::new` received a string.
 fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
@@ -149,7 +149,7 @@ mod tests {
             let bytes = new.unwrap();
             assert_eq!(bytes, before.unwrap());
             assert_eq!(rmp_serde::from_slice::<Sealed>(&bytes).unwrap(), sealed);
-            // From a reader nothing can be borrowed.
+            // Decode from a reader too, where the decoder cannot borrow from its input.
             assert_eq!(rmp_serde::from_read::<_, Sealed>(bytes.as_slice()).unwrap(), sealed);
         }
         let more = std::collections::BTreeMap::from([("kid", "k"), ("more", "m")]);

@@ -67,7 +67,8 @@ word!(
     Slug
 );
 word!(
-    /// The name of a region, group, member or channel. It has the same rules as a slug, but up to 63 characters.
+    /// The name of a region, group, member or channel. It follows the rules of a slug, but may have up to 63
+    /// characters.
     Name
 );
 word!(
@@ -92,7 +93,7 @@ impl Name {
 }
 
 impl Domain {
-    /// Parses a domain. As in a Host header, it may have upper case, a port and a trailing dot, which are normalized.
+    /// Parses a domain as it appears in a Host header. Letters are lowercased, and a port or a trailing dot is removed.
     pub fn parse(text: &str) -> Result<Domain, WordError> {
         let is_port = |port: &str| port.bytes().all(|b| b.is_ascii_digit()) && port.parse::<u16>().is_ok();
         let host = match text.rsplit_once(':') {
@@ -144,7 +145,7 @@ pub enum Claim {
     Subject(Box<SubjectClaim>),
 }
 
-/// `Name: value`, the name in lowercase.
+/// A header in the form `Name: value`. The name is stored in lowercase.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeaderClaim {
@@ -186,7 +187,7 @@ impl Claim {
         Ok(Claim::Subject(Box::new(SubjectClaim { issuer: issuer.to_owned(), subject: subject.to_owned() })))
     }
 
-    /// The key as a caller would write it.
+    /// The claim's text without its kind, as a caller would write it.
     pub fn key(&self) -> String {
         match self {
             Claim::Domain(domain) => domain.as_str().to_owned(),
@@ -216,7 +217,7 @@ fn visible(text: &str) -> Result<(), WordError> {
     }
 }
 
-/// A typed value of a tenant's own settings.
+/// The typed value of one of a tenant's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Setting {
     Bool(bool),
@@ -224,7 +225,7 @@ pub enum Setting {
     Text(String),
 }
 
-/// The maximum number of labels, and of settings.
+/// The maximum number of labels. The same limit applies to settings.
 pub const LABELS_MAX: usize = 64;
 
 /// An address range, written `10.1.0.0/16`; host bits must be zero.
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_holds_its_addresses_and_no_others() {
+    fn a_range_contains_its_addresses_and_no_others() {
         let holds = |range: &str, address: &str| {
             Cidr::parse(range).map(|r| r.contains(address.parse().unwrap_or(IpAddr::from([0; 4]))))
         };

@@ -1,10 +1,10 @@
-//! The cluster versions, and the range of them that this program knows.
+//! The cluster versions, and the range of versions that this program supports.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The cluster versions that a program knows, both ends included.
+/// The inclusive range of cluster versions that a program supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Versions {
@@ -32,13 +32,13 @@ impl fmt::Display for Versions {
     }
 }
 
-/// The oldest version that a release wrote. A node refuses to run a cluster whose version is lower.
+/// The oldest cluster version that any release has written. A node refuses to run a cluster whose version is lower.
 pub const OLDEST: u32 = 8;
-/// The cluster version after a `Found` command that names no version.
+/// The version of a new cluster if its bootstrap command, `Found`, names no version.
 pub const FIRST: u32 = 1;
 
-// The three versions below predate `OLDEST`, but are still needed: a node's version is 0 until it has applied `Found`,
-// and until then it writes the older layouts.
+// The three versions below predate `OLDEST`, but are still needed. Until a node has applied `Found`, its cluster
+// version is 0, so it writes the layouts from before these versions.
 
 /// From this version on, a node's snapshot stores the registry's `State` in separately encoded pieces.
 pub const PIECES: u32 = 5;

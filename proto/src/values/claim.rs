@@ -1,4 +1,4 @@
-//! Converts claims.
+//! Converts a tenant's claims to and from their protobuf form.
 
 use reeve_types::values::{Claim, Domain, Slug, WordError};
 
@@ -16,7 +16,7 @@ pub fn claim(claim: &Claim) -> v1::Claim {
     v1::Claim { kind: kind as i32, key: claim.key() }
 }
 
-/// Reads a claim. `field` is its path in the request, for errors.
+/// Reads a claim. `field` is the claim's path in the request, and appears in error messages.
 pub fn claim_from_wire(field: &str, wire: Option<&v1::Claim>) -> Result<Claim, BadField> {
     let wire = wire.ok_or_else(|| BadField::new(field, "is required"))?;
     let bad = |error| BadField::new(format!("{field}.key"), error);
@@ -37,7 +37,7 @@ pub fn claims_from_wire(field: &str, wire: &[v1::Claim]) -> Result<Vec<Claim>, B
     wire.iter().enumerate().map(read).collect()
 }
 
-/// Reads a domain as people write it. An http(s) URL means its host, and a name with non-ASCII letters becomes the
+/// Reads a domain as people write it. An http(s) URL is reduced to its host. A name with non-ASCII letters becomes the
 /// `xn--` form that browsers send (IDNA, UTS #46).
 pub fn domain(text: &str) -> Result<Domain, WordError> {
     // Nearly every caller passes a Host header, which needs none of the work below.

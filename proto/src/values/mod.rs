@@ -1,4 +1,4 @@
-//! Converts the values of `reeve-types` to and from the wire. `reeve-convert` builds on these.
+//! Converts the values of `reeve-types` to and from their protobuf form. `reeve-convert` builds on these conversions.
 
 pub mod claim;
 pub mod text;
@@ -15,7 +15,7 @@ pub struct BadField {
 }
 
 impl BadField {
-    /// Names a field and what is wrong with it.
+    /// Creates the error from the field's path and the reason why the field is invalid.
     pub fn new(field: impl Into<String>, why: impl ToString) -> BadField {
         BadField { field: field.into(), why: why.to_string() }
     }

@@ -22,8 +22,8 @@ pub fn line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     }
 }
 
-/// Makes text from an agent safe to display as one line. It may contain names that a tenant chose, so unsafe characters
-/// are replaced instead of refused.
+/// Makes an agent's text safe to display as one line. The text may contain names that a tenant chose, and those names
+/// may have unsafe characters. Such characters are replaced, so that the text does not have to be refused.
 pub fn plain(text: &str) -> String {
     let shown = |c: char| match c {
         '\n' | '\r' | '\t' => ' ',
@@ -94,7 +94,7 @@ pub fn settings(from: &BTreeMap<String, Setting>) -> prost_types::Struct {
 
 /// Reads one setting. `None` if the value is not allowed.
 pub fn setting_from_wire(wire: &prost_types::Value) -> Option<Setting> {
-    // Beyond this a double no longer holds every whole number.
+    // 2^53. Above this value, a double cannot represent every integer.
     const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
     match wire.kind.as_ref()? {
         Kind::BoolValue(b) => Some(Setting::Bool(*b)),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_allows_any_script_but_no_control_characters() {
+    fn a_line_may_have_letters_of_any_language_but_no_control_characters() {
         for good in ["", "Bệnh viện Chợ Rẫy", "مستشفى", "a\u{200c}b"] {
             assert_eq!(line("name", good, 40), Ok(()));
         }

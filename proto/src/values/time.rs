@@ -9,7 +9,7 @@ pub fn timestamp(stamp: Stamp) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: (stamp.0 / 1000) as i64, nanos: (stamp.0 % 1000) as i32 * 1_000_000 }
 }
 
-/// Microseconds since the Unix epoch. `None` for a time before it, or after the year 9999.
+/// Microseconds since the Unix epoch. `None` for a time before 1970 or after the year 9999.
 pub fn micros(wire: &prost_types::Timestamp) -> Option<i64> {
     let is_valid = (0..253_402_300_800).contains(&wire.seconds) && (0..1_000_000_000).contains(&wire.nanos);
     is_valid.then(|| wire.seconds * 1_000_000 + i64::from(wire.nanos) / 1_000)

@@ -3,7 +3,7 @@
 use reeve_proto::values::claim::domain;
 
 #[test]
-fn urls_and_international_names_mean_their_ascii_domain() {
+fn urls_and_international_names_are_converted_to_ascii_domains() {
     for (typed, meant) in [
         ("https://a.example/", "a.example"),
         ("HTTP://A.example:8080/login?next=b.example#c", "a.example"),

@@ -14,7 +14,7 @@ use super::toc::{self, Entry, Toc};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, cut_short, invalid, names};
 
-/// `reader` is at the end of the table of contents.
+/// Copies the data blocks of a custom archive. `reader` must be positioned at the end of the table of contents.
 pub(super) fn copy_custom(
     toc: &Toc,
     entries: &[Entry],
@@ -58,8 +58,8 @@ pub(super) fn copy_files(
     for entry in entries.iter().filter(|entry| entry.has_data) {
         if entry.kind != "BLOBS" {
             writer.begin(ROWS_BLOCK, entry.id)?;
-            // A file has no recorded length. pg_dump writes two empty lines after its last INSERT statement, so a file
-            // without them is truncated.
+            // The archive does not record a file's length. But pg_dump writes two empty lines after a table's last
+            // INSERT statement, so a file of INSERTs that lacks these lines is truncated.
             let empty_lines = copy_rows(entry, toc.encoding, &mut files.open(&entry.file)?, writer)?;
             if entry.copy.is_empty() && empty_lines < 2 {
                 return Err(incomplete(entry));
@@ -68,8 +68,8 @@ pub(super) fn copy_files(
         }
         let copied = large_objects.get_or_insert(0);
         writer.begin(LARGE_OBJECTS_BLOCK, entry.id)?;
-        // Try both possible names of the list. The entry's own file name cannot be used: in a tar archive, it names a
-        // file that pg_dump never writes.
+        // Try both possible names of the file that lists the large objects. `entry.file` cannot be used, because in a
+        // tar archive it names a file that pg_dump never writes.
         let lists = [format!("blobs_{}.toc", entry.id), "blobs.toc".to_owned()];
         let list = files.open(&lists[0]).or_else(|_| files.open(&lists[1]))?;
         for line in list.lines() {
@@ -88,7 +88,7 @@ pub(super) fn copy_files(
     let defined = definitions.map(|entry| entry.definition.matches("lo_create(").count());
     match large_objects {
         Some(copied) if copied < defined.sum::<usize>() => {
-            Err(invalid("its list of large objects is incomplete; make the dump again".to_owned()))
+            Err(invalid("the dump's list of large objects is incomplete; make the dump again".to_owned()))
         }
         _ => Ok(()),
     }
@@ -100,7 +100,8 @@ fn incomplete(entry: &Entry) -> io::Error {
 
 /// Copies one table's rows, converted to UTF-8. Returns the number of empty lines at the end, outside quotes.
 ///
-/// No encoding has a line feed inside a character, so each line is converted by itself.
+/// Each line is converted separately. This is safe, because no encoding uses the line feed byte inside a multibyte
+/// character.
 fn copy_rows(
     entry: &Entry,
     encoding: Encoding,
@@ -136,7 +137,7 @@ fn copy_rows(
     writer.end().map(|()| empty_lines)
 }
 
-/// The quote that is still open at the end of `sql`, with its prefix.
+/// If `sql` ends inside a quoted string or name, returns the opening quote with any prefix, such as `E'`.
 fn open_quote(sql: &str) -> Option<String> {
     let open = Lexer::new(sql).find(|token| token.class == Class::Unterminated)?;
     Some(open.text[..=open.text.find(['\'', '"'])?].to_owned())
@@ -168,7 +169,7 @@ impl Source {
         }
     }
 
-    /// One table's rows or one large object. The caller must read it to its end.
+    /// A reader for one table's rows or for one large object. The caller must read it to its end.
     fn data(&mut self) -> BufReader<Data<'_>> {
         BufReader::new(Data { source: self, decoded: Cursor::default(), has_more: true })
     }
@@ -192,10 +193,10 @@ impl Read for Data<'_> {
     }
 }
 
-/// The files of a directory dump. A tar dump has the same ones.
+/// The files of a directory dump or a tar dump. Both formats contain the same files.
 pub(super) enum Files {
     Folder(PathBuf),
-    /// A tar file, with the offset and size of each member, by base name.
+    /// A tar file, and a map from each member's base name to its offset and size.
     Tar(File, HashMap<String, (u64, u64)>),
 }
 
@@ -213,14 +214,14 @@ impl Files {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let is_toc = name == "toc.dat";
             if members.insert(name, (offset, member.size())).is_some() && is_toc {
-                return Err(invalid("it holds several dumps; unpack it, and import one"));
+                return Err(invalid("the tar file holds several dumps; unpack it, and import only one dump"));
             }
         }
         Ok(Files::Tar(file, members))
     }
 
-    /// Opens a file. A tar archive's files share one read position, so read each to its end before opening the next. A
-    /// `.toc` list is exempt, because it is read into memory.
+    /// Opens a file. The files of a tar archive share one read position, so read each file to its end before opening
+    /// the next. This rule does not apply to a `.toc` file, which is read into memory at once.
     pub(super) fn open(&self, name: &str) -> io::Result<Reader> {
         if let Some(mut file) = self.find(name)? {
             if name.ends_with(".toc") {
@@ -236,9 +237,9 @@ impl Files {
         } else if self.find(&format!("{name}.lz4"))?.is_some() {
             Err(toc::lz4())
         } else if name == "toc.dat" {
-            Err(invalid("it has no toc.dat, so pg_dump did not write it"))
+            Err(invalid("the dump has no toc.dat, so pg_dump did not write it"))
         } else {
-            Err(invalid(format!("its file {name:.40} is missing")))
+            Err(invalid(format!("the dump's file {name:.40} is missing")))
         }
     }
 
@@ -279,7 +280,7 @@ mod tests {
         let (encoding, mut out) = (Encoding::choose(None, None).unwrap(), Vec::<u8>::new());
         let given = rows("");
         copy_rows(&entry, encoding, &mut given.as_bytes(), &mut Writer::new(&mut out)).unwrap();
-        // The rows are between their length and a length of 0.
+        // Skip the length field before the rows, and the zero length that ends the block. Each takes 5 bytes.
         assert_eq!(String::from_utf8_lossy(&out[5..out.len() - 5]), rows("\"s\"."));
     }
 }

@@ -23,7 +23,7 @@ pub struct Encoding {
 }
 
 impl Encoding {
-    /// Accepts PostgreSQL's names and the usual ones, such as `LATIN1` and `ISO-8859-1`.
+    /// Accepts PostgreSQL's encoding names, such as `LATIN1`, and the standard names, such as `ISO-8859-1`.
     pub fn parse(text: &str) -> Result<Encoding, String> {
         let bare = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
         let mut names = NAMES.split(' ').filter_map(|pair| pair.split_once('='));
@@ -49,7 +49,7 @@ impl Encoding {
         match given {
             Some(given) if declared.name == "SQL_ASCII" => Ok(Encoding { is_given: true, ..given }),
             Some(given) if given != declared => Err(invalid(format!(
-                "it declares the encoding {}; --encoding is only for a dump in SQL_ASCII",
+                "the dump declares the encoding {}; --encoding is only for a dump in SQL_ASCII",
                 declared.name
             ))),
             _ => Ok(declared),
@@ -72,30 +72,31 @@ impl Encoding {
                 let pairs = bytes.iter().map(|byte| char::from(*byte)).zip(text.chars());
                 Some(pairs.map(|(byte, c)| if is_control(byte) { byte } else { c }).collect())
             }
-            // The tables give control characters for the bytes that Windows leaves undefined.
+            // `encoding_rs` maps the bytes that a Windows code page leaves undefined to control characters.
             name if name.starts_with("WIN") && text.contains(is_control) => None,
             _ => Some(text),
         }
     }
 
-    /// Whether rows may be in UTF-8 instead, which is common in a SQL_ASCII database. Text in a Western encoding is
-    /// practically never valid UTF-8 by chance.
+    /// Whether some rows may already be in UTF-8 and not in this encoding. Such a mix is common in a SQL_ASCII
+    /// database. It can be detected for the Western encodings, because their non-ASCII text is almost never valid
+    /// UTF-8 by chance.
     fn may_be_mixed(self) -> bool {
         self.is_given && ["LATIN1", "LATIN9", "WIN1252"].contains(&self.name)
     }
 
-    /// The error for bytes that `decode` refused in `places`.
+    /// The error for bytes that `decode` refused. `places` says where in the dump those bytes are.
     pub(super) fn refusal(self, places: &str) -> io::Error {
         let name = self.name;
         invalid(match name {
             "SQL_ASCII" => format!(
-                "it does not say what encoding its text is in (SQL_ASCII), and these are not valid UTF-8: {places}. \
+                "the dump declares no encoding (SQL_ASCII), and these parts are not valid UTF-8: {places}. \
                  Name the encoding with --encoding, such as WIN1252, or correct them in the source"
             ),
             _ if self.may_be_mixed() => format!(
-                "these are not valid {name}, or are in UTF-8 already: {places}. Correct them in the source"
+                "these parts are not valid {name}, or are in UTF-8 already: {places}. Correct them in the source"
             ),
-            _ => format!("these are not valid {name}: {places}. Correct them in the source"),
+            _ => format!("these parts are not valid {name}: {places}. Correct them in the source"),
         })
     }
 }

@@ -11,10 +11,12 @@ use super::writer::Writer;
 use super::{Dump, Rows, archive, input, plain};
 
 impl Dump {
-    /// Reads the history ahead. `table` is the name of the channel's history table, if that is not its tool's default.
+    /// Reads the history's rows in advance. `table` is the name of the channel's history table. It is needed only if
+    /// the table does not have the migration tool's default name.
     ///
-    /// A custom archive can be read only once. `again` therefore opens a second dump with at least the given tables
-    /// (schema and name). If it returns `None`, the history is sent at its original position in the dump.
+    /// A custom archive can be read only once, so its history is read from a second dump, which `again` opens. That
+    /// dump must contain at least the given tables (schema and name). If `again` returns `None`, the history is sent
+    /// at its original position in the dump.
     pub(super) fn read_history(
         &mut self,
         table: &str,

@@ -34,10 +34,10 @@ pub(super) fn open(stream: Box<dyn Read + Send>) -> io::Result<Input> {
         _ => ((head, stream), false),
     };
     let packed = |program: &str| {
-        invalid(format!("it is compressed; run `{program} FILE | reeve tenant import ... --from -`"))
+        invalid(format!("the dump is compressed; run `{program} FILE | reeve tenant import ... --from -`"))
     };
     let format = match head.as_slice() {
-        [] => return Err(invalid("it is empty; check the command that made it")),
+        [] => return Err(invalid("the dump is empty; check the command that made it")),
         [0x1f, 0x8b, ..] => return Err(packed("gunzip -c")),
         [b'P', b'K', 3, 4, ..] => return Err(packed("unzip -p")),
         [b'B', b'Z', b'h', ..] => return Err(packed("bzcat")),
@@ -60,7 +60,7 @@ pub(super) fn reopen(mut file: &File) -> io::Result<Reader> {
 pub(super) fn spool(mut reader: Reader) -> io::Result<File> {
     let no_space = |error: io::Error| match error.kind() {
         io::ErrorKind::StorageFull => {
-            io::Error::other("the temporary folder is too small for a copy of it; set TMPDIR")
+            io::Error::other("the temporary folder is too small for a copy of the dump; set TMPDIR")
         }
         _ => error,
     };
@@ -102,7 +102,7 @@ impl Read for Utf16 {
                 self.decoder.decode_to_utf8_without_replacement(bytes, out, self.has_ended);
             self.source.consume(read);
             if matches!(result, encoding_rs::DecoderResult::Malformed(..)) {
-                return Err(invalid("it begins as UTF-16, but is not valid UTF-16"));
+                return Err(invalid("the dump begins as UTF-16, but is not valid UTF-16"));
             }
             if written > 0 {
                 return Ok(written);

@@ -1,11 +1,11 @@
-//! Reads a dump in any of pg_dump's formats, and writes it as the one kind of archive that agents load.
+//! Reads a dump in any of pg_dump's formats, and converts it to the only archive format that agents load.
 //!
 //! ```text
 //! plain SQL ────────────┐
 //! custom ───────────────┼─► entries and rows, in UTF-8 ─► a custom archive that PostgreSQL 15 can read
 //! directory, tar ───────┘
 //! ```
-//! Nothing in a dump runs on this machine. This module uses blocking I/O, so call it on a thread of its own.
+//! No statement from a dump is executed on this machine. This module uses blocking I/O, so call it on its own thread.
 
 mod archive;
 mod encoding;
@@ -41,7 +41,7 @@ use self::writer::{ROWS_BLOCK, Writer};
 pub struct Dump {
     entries: Vec<Entry>,
     rows: Rows,
-    /// The rows of the migration history tables, by entry id. Empty unless they were read ahead.
+    /// The rows of the migration history tables, by entry id. Empty unless `read_history` has read them in advance.
     history: BTreeMap<i64, Vec<u8>>,
 }
 
@@ -115,7 +115,7 @@ impl Dump {
         self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
     }
 
-    /// The roles in the dump's grants that are not in the role map and own no table.
+    /// The roles that the dump's grants mention but the role map lacks. Roles that own a table are left out.
     pub fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
         let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
         let mut names: BTreeSet<String> =
@@ -156,13 +156,13 @@ impl Dump {
             Rows::Files(toc, files) => archive::copy_files(&toc, &self.entries, &files, &mut writer)?,
             Rows::Plain(file, encoding) => {
                 if plain::convert(input::reopen(&file)?, encoding, &mut writer)? != self.entries {
-                    return Err(invalid("it changed while it was read"));
+                    return Err(invalid("the dump changed while it was read"));
                 }
             }
         }
         match writer.finish()? == self.history {
             true => Ok(()),
-            false => Err(invalid("its migration history changed while it was read; import it again")),
+            false => Err(invalid("the migration history changed while it was read; run the import again")),
         }
     }
 }

@@ -5,7 +5,8 @@ use reeve_schema::lexer::Class;
 use super::script::Words;
 use super::toc::Entry;
 
-/// The entry's `COPY` statement as pg_dump writes it today, with every name in quotes; empty if it has none.
+/// The entry's `COPY` statement in the form that current pg_dump versions write, with every name in quotes. Empty if
+/// the entry has no `COPY` statement.
 pub(super) fn copy(entry: &Entry) -> String {
     if entry.copy.is_empty() {
         return String::new();
@@ -23,8 +24,8 @@ pub(super) fn copy(entry: &Entry) -> String {
     format!("COPY {schema}{} {columns}FROM stdin;\n", quoted(&table))
 }
 
-/// Adds the schema to an `INSERT` that lacks one, and leaves anything else unchanged. It is enough to pass the
-/// statement's first line.
+/// Adds the schema to an `INSERT` whose table name is unqualified. Any other text is returned unchanged. It is enough
+/// to pass the statement's first line.
 pub(super) fn insert(sql: &str, schema: &str) -> String {
     let words = Words::of(sql, true);
     match words.0.get(2) {
@@ -35,7 +36,7 @@ pub(super) fn insert(sql: &str, schema: &str) -> String {
     }
 }
 
-/// The entry's definition, preceded by the `SET search_path` that it was written for.
+/// The entry's definition, preceded by a `SET search_path` so that its unqualified names resolve correctly.
 pub(super) fn definition(entry: &Entry) -> String {
     if entry.schema.is_empty() || entry.definition.is_empty() {
         return entry.definition.clone();

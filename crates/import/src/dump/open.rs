@@ -9,8 +9,8 @@ use crate::pg_dump::PgDump;
 /// Why a dump was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A URL with another scheme. The error does not quote it, because it may hold a password.
-    #[error("the URL is not a postgresql:// one")]
+    /// The URL's scheme is not PostgreSQL's. The error does not quote the URL, which may hold a password.
+    #[error("the URL does not begin with postgresql://")]
     OtherUrl,
     #[error("pg_dump could not be started")]
     PgDump(#[source] io::Error),
@@ -23,7 +23,7 @@ pub enum OpenError {
 
 impl Dump {
     /// Reads the definitions and the migration history. `from` is a path, `-` for standard input, or a `postgresql://`
-    /// URL. For a URL, `pg_dump` is run, and uses `snapshot` if one is given.
+    /// URL. For a URL, this runs `pg_dump`, which uses `snapshot` if that is set.
     pub fn open(
         from: &str,
         snapshot: Option<&str>,

@@ -1,7 +1,7 @@
 //! Turns a plain SQL dump into the entries and data blocks of an archive.
 //!
-//! It accepts only what pg_dump writes: definitions, rows, sequence values and large objects. Any other statement could
-//! depend on the order of execution, which a load does not preserve.
+//! Only statements that pg_dump writes are accepted: definitions, rows, sequence values and large objects. Any other
+//! statement could depend on the order of execution, and loading the archive does not preserve that order.
 
 use std::io::{self, Write};
 
@@ -11,7 +11,7 @@ use super::toc::{DATA, Entry, POST_DATA, PRE_DATA};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, invalid, names};
 
-/// Statements that only prepare psql's session, or that `pg_restore` runs by itself.
+/// Statements that are left out of the archive. Most only prepare psql's session, or `pg_restore` issues them itself.
 const SKIPPED: &str = "begin|commit|analyze|vacuum|\
     start transaction|reset|set session authorization|set role|set statement_timeout|\
     set lock_timeout|set idle_in_transaction_session_timeout|set transaction_timeout|set check_function_bodies|\
@@ -69,13 +69,13 @@ struct Converter<'a, 'w> {
     writer: &'a mut Writer<'w>,
     given: Option<Encoding>,
     entries: Vec<Entry>,
-    /// The entry that pg_dump's latest comment announced for the next definition.
+    /// The entry parsed from the latest heading, the `-- Name: ...` comment that pg_dump writes before each definition.
     heading: Option<Entry>,
     /// The schema of unqualified names. Since 2018, pg_dump empties the search path and qualifies every name.
     schema: Option<String>,
     tablespace: String,
     has_oids: bool,
-    /// Whether an object has been defined yet. Earlier statements come from `--clean` and `--create`.
+    /// Whether an object has been defined yet. Statements before the first object come from `--clean` and `--create`.
     has_objects: bool,
     /// pg_dump's opening comment has been read, but not its closing comment.
     lacks_end: bool,
@@ -97,7 +97,7 @@ impl Converter<'_, '_> {
             "-- PostgreSQL database dump complete" => self.lacks_end = false,
             "-- PostgreSQL database cluster dump" => return Err(self.several_databases()),
             _ if text.starts_with("-- MySQL dump") || text.starts_with("-- MariaDB dump") => {
-                return Err(invalid("it is a dump of MySQL or MariaDB, not of PostgreSQL"));
+                return Err(invalid("the dump is from MySQL or MariaDB, not from PostgreSQL"));
             }
             _ => self.heading = heading(text).or(self.heading.take()),
         }
@@ -109,7 +109,7 @@ impl Converter<'_, '_> {
             Some("\\connect" | "\\c") if self.has_objects => Err(self.several_databases()),
             // pg_dump writes `\encoding SQL_ASCII` before it connects to a database with an unusual name.
             Some("\\restrict" | "\\unrestrict" | "\\connect" | "\\c" | "\\encoding") => Ok(()),
-            _ => Err(self.script.error("Reeve does not run psql commands; remove this one")),
+            _ => Err(self.script.error("Reeve does not run psql commands; remove this command")),
         }
     }
 
@@ -150,8 +150,8 @@ impl Converter<'_, '_> {
         }
     }
 
-    /// Whether a statement comes from `--clean`, which drops everything first, and may replace a view with an empty
-    /// one.
+    /// Whether a statement comes from `pg_dump --clean`. Such a dump first drops every object, and may first replace a
+    /// view with an empty placeholder view.
     fn is_cleanup(&self, words: &Words<'_>) -> bool {
         let drops = words.starts("drop") || words.starts("alter") && words.has("drop");
         let is_placeholder =
@@ -185,7 +185,7 @@ impl Converter<'_, '_> {
         if known == Some("DATABASE") && self.entries.iter().any(|entry| entry.kind == "DATABASE") {
             return Err(self.several_databases());
         }
-        // Use the heading only if it matches this statement. In an edited file it may not.
+        // Use the heading only if it matches this statement. In a hand-edited file, the two may not match.
         let heading = self.heading.take().filter(|heading| match known {
             Some(kind) => heading.kind == kind,
             None => KINDS.iter().all(|(_, kind)| heading.kind != *kind),
@@ -294,7 +294,7 @@ impl Converter<'_, '_> {
         Ok(())
     }
 
-    /// `lo_open('OID', mode)`, `lowrite(0, '\xHEX')` or `lo_close(0)`.
+    /// Handles a call of `lo_open('OID', mode)`, `lowrite(0, '\xHEX')` or `lo_close(0)`.
     fn large_object(&mut self, words: &Words<'_>) -> io::Result<()> {
         if !matches!(self.block, Block::LargeObjects { .. }) {
             let entry = Entry { kind: "BLOBS".to_owned(), name: "BLOBS".to_owned(), ..Entry::default() };
@@ -323,12 +323,12 @@ impl Converter<'_, '_> {
         self.end_block()?;
         if self.lacks_end {
             return Err(invalid(
-                "it lacks pg_dump's last comment, \"PostgreSQL database dump complete\"; \
+                "the dump lacks pg_dump's last comment, \"PostgreSQL database dump complete\"; \
                  check that the file is complete",
             ));
         }
         if !self.has_objects {
-            return Err(invalid("it holds no definitions and no rows"));
+            return Err(invalid("the dump holds no definitions and no rows"));
         }
         let strings = if self.script.standard_strings { "on" } else { "off" };
         let mut session = vec![
@@ -376,7 +376,8 @@ fn heading(comment: &str) -> Option<Entry> {
     })
 }
 
-/// pg_dump's name for the kind of object that a statement defines. `None` if it only changes an earlier definition.
+/// pg_dump's name for the kind of object that a statement defines. `None` if the statement only changes an earlier
+/// definition.
 fn kind_of(words: &Words<'_>) -> Option<String> {
     const ALTERED: [(&str, &str); 6] = [
         ("foreign key", "FK CONSTRAINT"),
@@ -402,7 +403,7 @@ fn kind_of(words: &Words<'_>) -> Option<String> {
     Some(kind.to_uppercase())
 }
 
-/// Sorts entries into those before the rows, the rows, and those after, and keeps their order otherwise.
+/// Sorts the entries into pg_dump's sections: pre-data, data and post-data. The order within a section is kept.
 fn in_sections(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_data = |entry: &Entry| entry.has_data || entry.kind == "SEQUENCE SET";
     let last_rows = entries.iter().rposition(|entry| entry.has_data);

@@ -14,7 +14,7 @@ use super::toc::Entry;
 
 const NAMED_MAX: usize = 5;
 
-/// The locale and settings for the new tenant's database, with warnings about those that are not kept.
+/// The locale and settings for the new tenant's database, and warnings about anything that the import does not keep.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Properties {
     pub locale: Option<String>,
@@ -23,7 +23,8 @@ pub struct Properties {
 }
 
 impl Properties {
-    /// `locale` and `settings` are from the command line, and replace the dump's. An empty value leaves a setting out.
+    /// `locale` and `settings` come from the command line, and override the values in the dump. A setting with an
+    /// empty value is removed.
     pub fn of(dump: &Dump, locale: Option<&str>, settings: &[(String, String)]) -> Properties {
         let mut found = Properties::default();
         let of_kind = |kind: &'static str| dump.entries.iter().filter(move |entry| entry.kind == kind);
@@ -70,7 +71,7 @@ impl Properties {
         if is_by_code_point(&name) {
             return;
         }
-        // libc's names end in an encoding, or in @euro.
+        // libc's locale names may end in an encoding or in @euro. Strip that suffix.
         let bare = name.split('.').next().unwrap_or_default().trim_end_matches("@euro");
         self.locale = locale::parse(bare).ok();
         match self.locale.clone() {
@@ -85,11 +86,13 @@ impl Properties {
         }
     }
 
-    /// `ALTER DATABASE name SET setting TO 'value', ...`, or the same for a role in the database.
+    /// Reads `ALTER DATABASE name SET setting TO 'value', ...`, or the equivalent `ALTER ROLE ... IN DATABASE`
+    /// statement.
     fn read_setting(&mut self, words: &Words<'_>) {
         if words.has_at(3, "connection limit") {
-            return self
-                .warn("the database's connection limit is not kept; the tenant's is set by --connections");
+            return self.warn(
+                "the database's connection limit is not kept; set the tenant's limit with --connections",
+            );
         }
         let Some(at) = words.after("set") else {
             return;
@@ -137,7 +140,7 @@ impl Properties {
             }
         }
         if entries.iter().any(|entry| entry.kind.ends_with("ACL")) {
-            self.warn("owners and privileges are not kept, except those of roles that the channel maps");
+            self.warn("owners and privileges are not kept, except for roles that the channel maps");
         }
         let finds_own_schema = self.settings.get("search_path").is_none_or(|path| path.contains("$user"));
         let schemas = names(&|e| e.kind == "SCHEMA" && e.name == e.owner);

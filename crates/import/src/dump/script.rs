@@ -25,14 +25,15 @@ pub(super) struct Script {
     /// Whether lines end with CR LF, because a program or a transfer converted them. `None` before the first line.
     has_crlf: Option<bool>,
     raw: Vec<u8>,
-    /// What has been read and not returned yet.
+    /// The text that has been read but not yet returned.
     text: String,
     is_valid: bool,
     lines_read: u64,
     /// The line on which the last item began.
     pub(super) line: u64,
     pub(super) encoding: Encoding,
-    /// The file began with a byte order mark, so an editor has converted it to Unicode, whatever encoding it declares.
+    /// The file began with a byte order mark. An editor has then converted the file to Unicode, so its declared
+    /// encoding is ignored.
     pub(super) is_unicode: bool,
     pub(super) standard_strings: bool,
 }
@@ -79,12 +80,13 @@ impl Script {
         }
     }
 
-    /// The next row of a `COPY`, with its line feed: `None` after the last, and `Some(None)` if it has invalid bytes.
+    /// The next row of a `COPY`, with its line feed. Returns `None` after the last row, and `Some(None)` for a row
+    /// with invalid bytes.
     pub(super) fn row(&mut self) -> io::Result<Option<Option<Cow<'_, str>>>> {
         if !self.read_line()? {
             return Err(self.error("the rows of this COPY have no end; check that the file is complete"));
         }
-        // A raw carriage return belongs to the line ending, because pg_dump escapes those in the data.
+        // pg_dump escapes carriage returns in the data, so a raw carriage return must be part of the line ending.
         if self.raw.ends_with(b"\r\n") {
             self.raw.remove(self.raw.len() - 2);
         }
@@ -109,7 +111,7 @@ impl Script {
                 is_quoted = token.class == Class::Unterminated;
                 position = if is_quoted { token.start } else { token.end() };
                 if token.is("\\") {
-                    return Err(self.error("this statement has a psql command in it; remove that"));
+                    return Err(self.error("this statement has a psql command in it; remove the command"));
                 }
                 if nesting.ends_with(token) {
                     end = Some(position);
@@ -123,7 +125,7 @@ impl Script {
             if !nesting.has_begun && !is_quoted {
                 return Ok(Item::Comment(self.take(self.text.len())));
             }
-            // While a quote is open, scan again only after a line that may close it.
+            // While a quote is open, rescan the statement only after reading a line that may close the quote.
             loop {
                 if !self.append_line()? {
                     return Err(
@@ -148,7 +150,7 @@ impl Script {
             return Ok(false);
         }
         if self.raw.contains(&0) {
-            return Err(invalid("it is not a dump that pg_dump wrote"));
+            return Err(invalid("the input is not a dump that pg_dump wrote"));
         }
         let text = self.encoding.decode(&self.raw);
         self.is_valid &= text.is_some();
@@ -210,7 +212,7 @@ impl Nesting {
     }
 }
 
-/// The tokens of one statement, without comments and its semicolon.
+/// The tokens of one statement, without comments and without the final semicolon.
 pub(super) struct Words<'a>(pub(super) Vec<Token<'a>>);
 
 impl<'a> Words<'a> {
@@ -240,7 +242,7 @@ impl<'a> Words<'a> {
         (at..).zip(keywords.split(' ')).all(is_there)
     }
 
-    /// Whether it begins with one of the alternatives, which are separated by `|`.
+    /// Whether the statement begins with one of the alternatives, which are separated by `|`.
     pub(super) fn starts(&self, alternatives: &str) -> bool {
         alternatives.split('|').any(|keywords| self.has_at(0, keywords))
     }
@@ -251,7 +253,7 @@ impl<'a> Words<'a> {
         token.map(Token::value).unwrap_or_default()
     }
 
-    /// Parses the name at a position, and returns its schema, if it has one, and the bare name.
+    /// Parses a possibly qualified name at a position. Returns the schema, if any, and the bare name.
     pub(super) fn name(&self, at: usize) -> (Option<String>, String) {
         match self.has_at(at + 1, ".") {
             true => (Some(self.value(at)), self.value(at + 2)),

@@ -1,4 +1,4 @@
-//! Converts dumps that pg_dump wrote, and hand-made ones, and reads the result back.
+//! Converts real pg_dump output and handwritten dumps, and checks the resulting archives.
 
 use std::io::{self, Cursor, Write};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ fn every_format_and_version_becomes_the_same_kind_of_archive() {
         let archive = written(Ok(dump)).unwrap();
         assert!(ROWS.iter().all(|row| contains(&archive, row)), "{name}");
         assert!(contains(&archive, b"client_encoding = 'UTF8'"), "{name}");
-        // Grants are kept, because the agent applies those for the roles that the channel maps.
+        // Grants are kept, because the agent applies a grant if the channel maps its role.
         assert!(contains(&archive, b"GRANT"), "{name}");
         for left_out in ["hunter2", "CREATE DATABASE", "pg_restore_relation_stats"] {
             assert!(!contains(&archive, left_out.as_bytes()), "{name}: {left_out}");
@@ -116,7 +116,7 @@ fn a_directory_whose_inserts_or_list_of_large_objects_were_truncated_is_refused(
 }
 
 #[test]
-fn a_plain_dump_is_the_same_however_it_was_saved() {
+fn a_plain_dump_gives_the_same_archive_however_it_was_saved() {
     let sql = String::from_utf8(bytes("18.sql")).unwrap();
     let expected = written(open(sql.clone(), None)).unwrap();
     let windows = format!("\u{feff}{}", sql.replace('\n', "\r\n"));
@@ -306,7 +306,7 @@ fn the_locale_and_settings_are_kept_or_warned_about() {
 }
 
 #[test]
-fn the_migration_history_is_sent_first_and_once() {
+fn the_migration_history_is_sent_before_other_rows_and_only_once() {
     let plain = |version: &str| {
         format!(
             "CREATE TABLE public.a (x text);\nCREATE TABLE public.schema_migrations (version text);\n\

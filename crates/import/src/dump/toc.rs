@@ -1,4 +1,5 @@
-//! Converts the table of contents of pg_dump's archives to UTF-8, and writes the one that agents load.
+//! Reads the table of contents of a pg_dump archive, and converts it to UTF-8. Also writes the table of contents of
+//! the archive that agents load.
 
 use std::io::{self, Read, Write};
 
@@ -27,7 +28,7 @@ pub(super) struct Entry {
     pub(super) has_data: bool,
     pub(super) tablespace: String,
     pub(super) has_oids: bool,
-    /// In a directory or a tar archive, the file with its rows.
+    /// The file that holds the entry's rows, in a directory or a tar archive.
     pub(super) file: String,
 }
 
@@ -40,8 +41,8 @@ impl Entry {
         name.replace(char::is_control, "?")
     }
 
-    /// Whether the agent gets this entry. Omitted entries describe the source's server or database, or are planner
-    /// statistics, which need a newer PostgreSQL.
+    /// Whether this entry is sent to the agent. Entries that describe the source's server or database are omitted.
+    /// Planner statistics are omitted too, because loading them needs a newer PostgreSQL.
     fn is_sent(&self) -> bool {
         match self.kind.as_str() {
             "DATABASE" | "DATABASE PROPERTIES" | "SECURITY LABEL" => false,
@@ -117,10 +118,12 @@ pub(super) fn refusal(error: pg_dump::Error) -> io::Error {
         pg_dump::Error::Short(_) => cut_short(),
         pg_dump::Error::NotAnArchive | pg_dump::Error::Damaged | pg_dump::Error::BadCompression => damaged(),
         pg_dump::Error::UnknownVersion(major, minor) => invalid(format!(
-            "its format has version {major}.{minor}, and Reeve reads those of pg_dump 9.0 to 18; convert it to SQL \
-             with `pg_restore --create --file`"
+            "the dump has format version {major}.{minor}, but Reeve reads only the formats of pg_dump 9.0 to 18; \
+             convert the dump to SQL with `pg_restore --create --file`"
         )),
-        pg_dump::Error::NotCustom => invalid("it is the toc.dat of a directory dump; give the directory"),
+        pg_dump::Error::NotCustom => {
+            invalid("this file is the toc.dat of a directory dump; give the directory")
+        }
         pg_dump::Error::Lz4 => lz4(),
     }
 }
@@ -171,12 +174,12 @@ pub(super) fn write(out: &mut dyn Write, entries: &[Entry]) -> io::Result<()> {
 
 pub(super) fn damaged() -> io::Error {
     invalid(
-        "it is damaged; copy it again in binary mode, and on Windows make it with `pg_dump --file`, not with >",
+        "the dump is damaged; copy it again in binary mode. On Windows, make it with `pg_dump --file`, not with >",
     )
 }
 
 pub(super) fn lz4() -> io::Error {
-    invalid("it is compressed with LZ4; convert it to SQL with `pg_restore --create --file`")
+    invalid("the dump is compressed with LZ4; convert it to SQL with `pg_restore --create --file`")
 }
 
 pub(super) fn put_int(out: &mut dyn Write, number: i64) -> io::Result<()> {

@@ -14,14 +14,14 @@ const TABLES_NAMED_MAX: usize = 20;
 pub(super) struct Writer<'a> {
     out: &'a mut dyn Write,
     chunk: Vec<u8>,
-    /// The tables with invalid rows. Once there is one, nothing more is written. The rest of the dump is still read, to
-    /// find the others.
+    /// The tables with invalid rows. After the first invalid row, nothing more is written. The rest of the dump is
+    /// still read, to find any other invalid rows.
     invalid: Vec<InvalidRows>,
-    /// The rows of the entries that are kept here instead of being written.
+    /// Rows that are collected in memory instead of being written, by entry id. See [`Writer::set_aside`].
     aside: BTreeMap<i64, Vec<u8>>,
     /// The entry in `aside` whose block is open.
     current_aside: Option<i64>,
-    /// If set, only these entries keep their rows; the blocks of the others are empty.
+    /// If set, only these entries keep their rows. All other entries get empty blocks.
     pub(super) only: Option<Vec<i64>>,
     is_discarding: bool,
 }

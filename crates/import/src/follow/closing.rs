@@ -15,18 +15,18 @@ use tokio::time::{Instant, sleep};
 use super::FollowError;
 use super::source::{Foreign, refused};
 
-/// Finds other databases to connect to, since PostgreSQL does not let a session close its own database.
+/// Finds other databases to connect to. PostgreSQL does not let a session disallow connections to its own database.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn \
     AND datname <> current_database() AND has_database_privilege(oid, 'CONNECT') \
     ORDER BY datname <> 'postgres', datistemplate, datname LIMIT 5";
 const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_setting s, unnest(setconfig) AS setting, \
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
-/// The sessions in the database `$1` that could write. It selects each session's role, whether that role is a
-/// superuser, and whether the importing role may see the session's transaction and end it.
+/// Lists the sessions in the database `$1` that could write. The columns are the pid, the role, whether that role is a
+/// superuser, whether the importing role can see the session's transaction, and whether it may end the session.
 ///
-/// The join on the role leaves out autovacuum, which has none. The WAL senders of replication slots are left out too,
-/// so that they keep running and deliver the last changes.
+/// The join on `pg_roles` leaves out autovacuum workers, which have no role. The WAL senders of replication slots are
+/// left out too, so that they keep running and deliver the last changes.
 const SESSIONS: &str = "SELECT pid, quote_ident(r.rolname), r.rolsuper, backend_type IS NOT NULL, \
         me.rolsuper OR NOT r.rolsuper AND (pg_has_role(r.oid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')) \
     FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid JOIN pg_roles me ON me.rolname = current_user \
@@ -60,7 +60,7 @@ pub struct Closer<'a> {
 }
 
 impl<'a> Closer<'a> {
-    /// `None` if the role can log in to no other database.
+    /// Connects to another database of the source's server. Returns `None` if the role cannot log in to any of them.
     pub(super) async fn open(foreign: &'a Foreign) -> Result<Option<Closer<'a>>, FollowError> {
         let mut inside = foreign.session.lock().await;
         let others = sqlx::query_scalar(OTHER_DATABASES).fetch_all(&mut *inside).await;
@@ -83,7 +83,7 @@ impl<'a> Closer<'a> {
         Ok(None)
     }
 
-    /// What currently prevents closing the database, if anything.
+    /// Describes what the import must wait for before it can close the database. `None` if it can close it now.
     pub(super) async fn obstacle(&self) -> Result<Option<String>, Error> {
         let mut session = self.session.lock().await;
         obstacle(&mut session, &self.foreign.database).await
@@ -97,7 +97,8 @@ impl<'a> Closer<'a> {
             return Err(not_closed(&why));
         }
         self.may_be_closed.store(true, Ordering::Relaxed);
-        // The read-only default protects the database if it is later reopened just to be read.
+        // Also make transactions read-only by default. This guards against writes if the user later allows
+        // connections again only to read the data.
         let close = format!(
             "ALTER DATABASE {name} ALLOW_CONNECTIONS false; ALTER DATABASE {name} SET default_transaction_read_only = on"
         );
@@ -114,7 +115,7 @@ impl<'a> Closer<'a> {
             }
             if began.elapsed() >= ENDING_MAX {
                 let why = obstacle(&mut session, database).await?;
-                return Err(not_closed(&why.unwrap_or_else(|| "its sessions to end".to_owned())));
+                return Err(not_closed(&why.unwrap_or_else(|| "the source's sessions to end".to_owned())));
             }
             let pids: Vec<i32> = others.iter().filter(|one| one.can_be_ended).map(|one| one.pid).collect();
             let end = sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid");
@@ -137,7 +138,7 @@ impl<'a> Closer<'a> {
         }
     }
 
-    /// Undoes [`Closer::close`], even if that was interrupted. Returns whether there was anything to undo.
+    /// Undoes [`Closer::close`], even if that call was interrupted. Returns whether there was anything to undo.
     pub(super) async fn reopen(&self) -> Result<bool, Error> {
         if !self.may_be_closed.load(Ordering::Relaxed) {
             return Ok(false);
@@ -152,7 +153,8 @@ impl<'a> Closer<'a> {
     }
 }
 
-/// The statements that reopen a database. `read_only` is its `default_transaction_read_only` from before it was closed.
+/// The statements that reopen a database. `read_only` is the value that `default_transaction_read_only` had before the
+/// database was closed.
 pub(super) fn reopening(database: &str, read_only: Option<&str>) -> String {
     let name = quoted(database);
     let setting = match read_only {
@@ -192,5 +194,5 @@ async fn logging_in(session: &mut PgConnection, database: &str) -> Result<Vec<i3
 }
 
 fn not_closed(awaited: &str) -> Error {
-    Error::retry("SESSIONS", format!("cannot close the source: it waits for {awaited}"))
+    Error::retry("SESSIONS", format!("cannot close the source: waiting for {awaited}"))
 }

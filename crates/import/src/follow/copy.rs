@@ -1,4 +1,5 @@
-//! Copies the source and follows it, until the operation has ended or something fails. [`super::ending`] cleans up.
+//! Copies the source database and then replicates its changes, until the operation ends or something fails.
+//! [`super::ending`] cleans up afterwards.
 
 use std::pin::pin;
 use std::sync::OnceLock;
@@ -35,7 +36,7 @@ const SNAPSHOT_ATTEMPTS: u32 = 10;
 /// How long a step after the switch may take, while the source is closed.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Whether one of the import's sessions is blocked by a statement that is itself waiting for this session.
+/// Whether one of the import's sessions is blocked by a statement that is itself waiting for the session with pid `$2`.
 const IS_DEADLOCKED: &str = "SELECT EXISTS (SELECT FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) AS ahead \
     WHERE NOT l.granted AND l.mode = 'AccessShareLock' AND $2 = ANY (pg_blocking_pids(ahead)) \
     AND l.pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = $1))";
@@ -46,7 +47,7 @@ pub(super) enum Stage {
     Uploading,
     Loading,
     Following,
-    /// The agent may have received the message that lets the operation succeed.
+    /// The agent may have received the confirmation that the copy is complete, so the operation may succeed.
     Confirmed,
 }
 
@@ -100,7 +101,8 @@ impl<'a> Run<'a> {
         tokio::time::timeout(CALL_TIMEOUT, self.caller.operation(self.operation_id()?)).await.ok()?
     }
 
-    /// Returns the operation once it has ended. `history_table` is the name of the channel's history table.
+    /// Runs the import, and returns the operation once it has ended. `history_table` is the name of the channel's
+    /// history table.
     pub fn copy<'b>(
         &'b self,
         loader: &'b mut dyn Loader,
@@ -118,7 +120,7 @@ impl<'a> Run<'a> {
         let history = history.map_err(failed)?;
         self.publish().await?;
         let (start, dump, order) = self.begin_dump(loader).await?;
-        // `pg_dump` has locked the tables by now, so the session that locked them for it can be closed.
+        // The session `locks` kept the tables locked until `pg_dump` had its own locks. That session can be closed now.
         let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
@@ -184,7 +186,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Creates the slot, and starts `pg_dump` in its snapshot.
+    /// Creates the replication slot, and starts `pg_dump` in the slot's snapshot.
     async fn begin_dump(&self, loader: &mut dyn Loader) -> Result<(Start, Dump, v1::Import), FollowError> {
         self.caller.progress("creating the slot, which waits for the server's open transactions");
         for _ in 0..SNAPSHOT_ATTEMPTS {
@@ -204,9 +206,11 @@ impl<'a> Run<'a> {
         Err(FollowError::Locked { attempts: SNAPSHOT_ATTEMPTS })
     }
 
-    /// Returns only on a deadlock: `pg_dump` waits for a statement, such as TRUNCATE, that waits for the session
-    /// `locks`. PostgreSQL cannot detect it, because it does not know that `locks` stays open until `pg_dump` has its
-    /// own locks.
+    /// Polls for a deadlock, and returns when it finds one.
+    ///
+    /// In this deadlock, `pg_dump` waits for a statement such as TRUNCATE, and that statement waits for the session
+    /// `locks`. The import in turn keeps `locks` open until `pg_dump` has its own locks. PostgreSQL does not know
+    /// about this last dependency, so it cannot detect the deadlock.
     async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), FollowError> {
         let pid: i32 =
             sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
@@ -219,7 +223,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits until the load has ended, and the agent listens again.
+    /// Waits until the dump has been loaded and the agent is ready to receive changes. Returns the agent's addresses.
     async fn endpoints(&self) -> Result<Vec<v1::Endpoint>, FollowError> {
         loop {
             let operation = self.look().await.unwrap_or_default();
@@ -232,8 +236,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits until the operation has ended, and fails if the pause lasts too long. `limit` is the pause's start and its
-    /// maximum length.
+    /// Waits until the operation has ended, and fails if the source stays closed for too long. `limit` holds the time
+    /// when the source was closed, and the maximum length of the pause.
     async fn activation(&self, limit: Option<(Instant, Duration)>) -> Result<(), FollowError> {
         let (mut seen, mut advanced) = (None, Instant::now());
         loop {
@@ -244,8 +248,8 @@ impl<'a> Run<'a> {
                 }
                 check_running(operation)?;
                 let open = operation.steps.iter().position(|step| step.state() == v1::step::State::Open);
-                // `FinishCopy` refreshes materialized views, so it may take long. Do not count it as stalled while the
-                // agent reports progress, because that agent detects a stall itself.
+                // `FinishCopy` refreshes materialized views, so it may take a long time. Do not count this step as
+                // stalled while the agent reports progress. The agent detects a stall itself.
                 let is_finishing = is_open(operation, Goal::FinishCopy) && operation.progress.is_some();
                 if seen.replace(open) != Some(open) || is_finishing {
                     advanced = Instant::now();
@@ -275,7 +279,7 @@ impl<'a> Run<'a> {
     }
 
     async fn check_source(&self, lsn: u64, history: &History, round: u64) -> Result<(), FollowError> {
-        // Keep the session alive: an idle one might be ended before the switch needs it.
+        // Keep the closer's session alive. An idle session might be disconnected before the switch needs it.
         self.closer.session.lock().await.ping().await.map_err(|error| failed(error.into()))?;
         let (source, mut session) = (&self.foreign.source, self.foreign.session.lock().await);
         let retained = slot::retained_bytes(source, &mut session).await.map_err(failed)?;
@@ -283,7 +287,8 @@ impl<'a> Run<'a> {
             return Err(FollowError::RetainedWal(retained));
         }
         history.check(&mut session).await.map_err(failed)?;
-        // The follower runs the same checks, but only after the load. Running them now stops a doomed import early.
+        // `follow::run` makes the same checks, but only after the dump is loaded. Checking now stops the import early
+        // if it is bound to fail.
         if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
             slot::check(source, &mut session, lsn).await.map_err(failed)?;
             publication::check(source, &mut session).await.map_err(failed)?;
@@ -292,7 +297,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Fails if the operation is being undone. The operation reports the reason once it has ended.
+/// Fails if the operation is being undone, has been undone or is stuck. The operation reports the reason once it has
+/// ended.
 pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError> {
     match operation.state() {
         State::Undoing | State::Undone | State::Stuck => {

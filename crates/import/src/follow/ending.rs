@@ -1,6 +1,8 @@
-//! Ends an import at any stage: decides whether to reopen the source, and removes what was created there.
+//! Ends an import at any stage. Decides whether to reopen the source, and removes the objects that the import created
+//! there.
 //!
-//! The source is reopened only if the tenant can no longer become active. Otherwise both could take writes.
+//! The source is reopened only if the tenant can no longer become active. Otherwise the source and the tenant could
+//! both accept writes.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ pub const CANCEL_REASON: &str = "its client stopped the import";
 /// How long to wait for the registry to decide whether the operation will be undone.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// A source that has stopped answering must not keep the command from ending.
+/// Limits the cleanup, so that the command exits even if the source has stopped responding.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const CLEAN_UP: &str = "run `reeve tenant import --from URL --clean-up`";
 
@@ -37,12 +39,13 @@ impl Run<'_> {
         Box::pin(conclude(self, ended))
     }
 
-    /// Cancels the operation, and returns it once it is certain to be done or undone.
+    /// Cancels the operation, and waits until it has ended or is being undone. Returns the operation, or `None` if it
+    /// never began or the wait timed out.
     pub fn cancel(&self) -> LocalBoxFuture<'_, Option<v1::Operation>> {
         Box::pin(decide(self))
     }
 
-    /// The database in which to run the statements that reopen the source, and those statements.
+    /// Returns a database name and the statements that reopen the source. The statements must be run in that database.
     pub fn reopening(&self) -> (&str, &str) {
         (&self.closer.outside, &self.closer.reopening)
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-/// An error of the caller's own, which the import hands back unchanged.
+/// An error from the caller's code. The import returns it unchanged.
 pub type CallerError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
@@ -17,12 +17,12 @@ pub enum FollowError {
     /// The source database is closed. `reopening` holds the statements that would reopen it.
     #[error("the database is closed, perhaps by the switch of an earlier import")]
     Closed { reopening: String },
-    #[error("it runs PostgreSQL {major}, and {oldest} or later is needed")]
+    #[error("the source runs PostgreSQL {major}, but {oldest} or later is needed")]
     SourceTooOld { major: i32, oldest: i32 },
     /// Another import is running. Its sessions have this application name.
     #[error("another import of this database is still running")]
     StillRunning { application_name: &'static str },
-    /// A statement failed, with PostgreSQL's message.
+    /// A statement failed. Holds PostgreSQL's message.
     #[error("a statement failed on the source")]
     Statement(String),
     #[error("{}: {}", .0.code(), .0)]
@@ -30,7 +30,7 @@ pub enum FollowError {
     /// In each attempt, a table was locked just as the copy began.
     #[error("the dump cannot begin")]
     Locked { attempts: u32 },
-    /// The source retains too much WAL: this many bytes.
+    /// The source retains too much WAL. Holds the number of retained bytes.
     #[error("the source retained more WAL for the import than the limit allows")]
     RetainedWal(u64),
     #[error("cannot listen on a loopback port")]

@@ -1,7 +1,7 @@
-//! Detects a migration that runs on the source during an import, even one that changes only rows.
+//! Detects a migration that runs on the source during an import, even if the migration changes only rows.
 //!
-//! The tenant's migration ledger is written from the dump. If a later migration were copied, the ledger would lack it,
-//! and Reeve would run it a second time.
+//! The tenant's migration ledger is written from the dump. A migration that runs after the dump would be missing from
+//! the ledger, although its changes are replicated. Reeve would then run that migration a second time.
 
 use reeve_database::Error;
 use reeve_database::identifiers::ours;

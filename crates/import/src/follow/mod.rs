@@ -1,11 +1,11 @@
-//! Imports a live database while it takes writes, and closes it at the switch.
+//! Imports a live database while it accepts writes. At the switch to the new tenant, the source database is closed.
 //!
 //! ```text
 //! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
 //!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
 //! ```
-//! The slot is temporary, so a killed import cannot fill the source's disk with WAL. For the same reason, an import
-//! cannot be resumed.
+//! The replication slot is temporary, so PostgreSQL drops it if the import is killed. A killed import therefore cannot
+//! fill the source's disk with WAL, but it also cannot be resumed.
 //!
 //! A caller opens the [`Foreign`] database, checks its [`Needs`], and awaits [`Run::copy`]. The caller must then await
 //! [`Run::conclude`], even if the copy failed or its future was dropped.
@@ -36,7 +36,7 @@ pub use self::source::Foreign;
 pub use self::url::{Address, UrlError};
 use crate::dump::Dump;
 
-/// What the user has chosen for an import.
+/// The user's options for an import.
 pub struct Options {
     pub slug: String,
     /// The switch waits for `reeve tenant switch`.
@@ -72,7 +72,7 @@ pub trait Caller: Sync {
     fn dial(&self, endpoints: Vec<v1::Endpoint>) -> Call<'_, Tunnel>;
 }
 
-/// Creates the tenant from a dump, as an import that does not follow its source would.
+/// Creates the tenant from a dump, in the same way as an import without `--follow`.
 pub trait Loader {
     /// Begins to dump the source in an exported snapshot. Also returns the import request for the registry.
     fn read(&mut self, snapshot: String) -> Call<'_, (Dump, v1::Import)>;

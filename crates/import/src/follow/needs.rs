@@ -1,4 +1,5 @@
-//! Lists what an import needs on its source, and what it will create and alter there. It changes nothing.
+//! Checks an import's requirements on the source, and lists the objects that the import will create or alter there.
+//! This module changes nothing.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::closing::{self, Closer};
 use super::source::{Foreign, failed, refused};
 use crate::pg_dump::{INSTALL, PgDump};
 
-/// The replication slots and WAL senders needed: one of each for the changes, and one of each for the comparison.
+/// The number of replication slots that an import needs, and also the number of WAL senders. One slot streams the
+/// changes, and the other is used to compare the copy with the source.
 pub const SLOTS: i64 = 2;
 const NAMES_MAX: usize = 5;
 
@@ -29,7 +31,7 @@ const FACTS: &str = "SELECT quote_ident(rolname) AS role, pg_is_in_recovery() AS
         EXISTS (SELECT FROM pg_subscription WHERE subdbid = d.oid AND subenabled) AS subscribes, \
         EXISTS (SELECT FROM pg_replication_slots WHERE datoid = d.oid) AS publishes \
     FROM pg_roles, pg_database d WHERE rolname = current_user AND datname = current_database()";
-/// Each of these queries takes the relations as `$1`.
+/// This query and the next two take the OIDs of the relations as `$1`.
 const OTHER_OWNERS: &str = "SELECT DISTINCT relowner::regrole::text FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1";
 const UNREADABLE: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1::bigint[]::oid[]) \
@@ -37,7 +39,7 @@ const UNREADABLE: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = A
 const HIDING_ROWS: &str = "SELECT oid::regclass::text FROM pg_class WHERE oid = ANY ($1::bigint[]::oid[]) \
     AND relrowsecurity AND row_security_active(oid) ORDER BY 1";
 
-/// What an import needs on its source.
+/// An import's requirements on its source, and whether each is met.
 pub struct Needs<'a> {
     pub list: Vec<Need>,
     /// `None` unless every need is met.
@@ -50,7 +52,7 @@ pub struct Need {
     pub remedy: Option<String>,
 }
 
-/// What an import will create and alter on its source. Names and notes may hold control characters.
+/// The objects that an import will create or alter on its source. Names and notes may contain control characters.
 pub struct Plan<'a> {
     pub closer: Closer<'a>,
     /// The name of the publication and the slots.
@@ -82,13 +84,13 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     let (mut needs, mut notes) = of_server(foreign, &mut inside, &tables).await?;
     needs.push(need(
         closer.is_some(),
-        "a login to another database of the server, from which the switch closes this one",
+        "a login to another database of the server, from which the switch closes the source database",
         "let the role connect to the database postgres, with GRANT CONNECT and in pg_hba.conf",
     ));
     let has_pg_dump = PgDump::major().is_some_and(|major| major >= foreign.major);
     needs.push(need(has_pg_dump, format!("pg_dump {} or later on this machine", foreign.major), INSTALL));
-    // Try a replication connection only once the other needs are met. Otherwise its error would report the same problem
-    // again.
+    // Try a replication connection only once the other needs are met. Otherwise the connection error would only
+    // repeat a problem that is already listed.
     if needs.iter().all(|need| need.remedy.is_none()) {
         let login = foreign.source.replication().await.err();
         let remedy = login.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -145,7 +147,11 @@ async fn of_server(
         _ => format!("ALTER ROLE {role} REPLICATION"),
     };
     let needs = vec![
-        need(true, format!("PostgreSQL 13 or later, without a pooler; it is {}", foreign.major), ""),
+        need(
+            true,
+            format!("PostgreSQL 13 or later, without a pooler; the server runs {}", foreign.major),
+            "",
+        ),
         need(
             !facts.get::<bool, _>("is_standby"),
             "a primary",
@@ -154,12 +160,12 @@ async fn of_server(
         need(facts.get("is_logical"), "wal_level = logical", enable_decoding(provider)),
         need(
             slots >= SLOTS,
-            format!("{SLOTS} free replication slots; it has {slots}"),
+            format!("{SLOTS} free replication slots; the server has {slots}"),
             "raise max_replication_slots and restart the server, or drop a slot that is not used",
         ),
         need(
             senders >= SLOTS,
-            format!("{SLOTS} free WAL senders; it has {senders}"),
+            format!("{SLOTS} free WAL senders; the server has {senders}"),
             "raise max_wal_senders and restart the server",
         ),
         need(facts.get("replicates"), "the right to replicate", replication),
@@ -181,7 +187,7 @@ async fn of_server(
         need(
             hiding.is_empty(),
             "no row hidden by row-level security",
-            format!("ALTER ROLE {role} BYPASSRLS, because policies apply to it in {}", some(&hiding)),
+            format!("ALTER ROLE {role} BYPASSRLS, because policies apply to the role in {}", some(&hiding)),
         ),
         need(
             staying.iter().all(|one| one.is_superuser),
@@ -192,7 +198,7 @@ async fn of_server(
     let mut notes = Vec::new();
     if let Some(superuser) = staying.iter().find(|one| one.is_superuser) {
         notes.push(format!(
-            "the superuser {} has a session, which {role} may not end; the switch waits until there is none",
+            "the superuser {} has a session, which {role} may not end; the switch waits until all such sessions end",
             superuser.role
         ));
     }
@@ -215,7 +221,7 @@ async fn of_server(
 fn enable_decoding(provider: &str) -> &'static str {
     match provider {
         "rds" => {
-            "set rds.logical_replication = 1 in its parameter group (on Aurora, the cluster's), and reboot it"
+            "set rds.logical_replication = 1 in the instance's parameter group (on Aurora, the cluster's), and reboot"
         }
         "cloud-sql" => "set the database flag cloudsql.logical_decoding to on, which restarts the instance",
         "azure" => "set the server parameter wal_level to logical, and restart the server",

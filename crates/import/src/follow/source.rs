@@ -1,4 +1,5 @@
-//! The import's first session on its source. It holds the import's lock, and later removes what the import created.
+//! The import's first session on its source. This session holds the import's lock, and later removes the objects that
+//! the import created.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use super::url::Address;
 use super::{Caller, FollowError, closing};
 
 const OLDEST_MAJOR: i32 = 13;
-/// A setting that is sent at login to detect a connection pooler, which refuses or drops it.
+/// A setting that is sent at login to detect a connection pooler. A pooler refuses the setting or does not pass it on.
 const MARKER: &str = "reeve.import";
 const PROBE: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     coalesce(current_setting('reeve.import', true), '') = 'on'";
-/// Takes the import's lock. A killed import loses the lock with its session, so a held lock means that an import is
-/// running. The keys spell "reev" and "impo".
+/// Takes the import's advisory lock. The lock is released when its session ends, even if the import is killed. So if
+/// the lock is held, an import is running. The two keys spell "reev" and "impo" in ASCII.
 const LOCK: &str = "SELECT pg_try_advisory_lock(1919247734, 1768779887)";
 const END_OTHERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() \
     AND usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()";
@@ -35,7 +36,7 @@ pub struct Foreign {
     pub(super) options: PgConnectOptions,
     pub(super) database: String,
     pub(super) major: i32,
-    /// This session stays connected while the database is closed to new ones.
+    /// This session stays connected while the database is closed to new sessions.
     pub(super) session: Mutex<PgConnection>,
     pub(super) pid: i32,
 }
@@ -64,11 +65,12 @@ impl Foreign {
         })
     }
 
-    /// The publications of imports that were killed.
+    /// The publications that killed imports have left behind.
     pub fn leftovers(&self) -> LocalBoxFuture<'_, Result<Vec<String>, FollowError>> {
         Box::pin(async move {
             let names = publication::leftovers(&self.source).await.map_err(failed)?;
-            // A publication with a slot is still in use: the source may be a tenant that another fleet is moving.
+            // A publication is still in use if a slot has the same name. For example, the source may be a tenant that
+            // another Reeve fleet is moving.
             let has_slot =
                 "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = ANY ($1))";
             let mut session = self.session.lock().await;
@@ -102,14 +104,14 @@ impl Foreign {
             *session = self.source.admin().await?;
             // The lock was released with the old session. Take it again, because another import may have begun since.
             if !sqlx::query_scalar::<_, bool>(LOCK).fetch_one(&mut *session).await? {
-                return Err(Error::retry("PUBLICATION", "an import of this database holds its lock"));
+                return Err(Error::retry("PUBLICATION", "an import of this database holds the import lock"));
             }
         }
         end_others(&mut session).await?;
         publication::remove_in(&self.source, &mut session).await
     }
 
-    /// Ends the import's other sessions, with their temporary slots and their locks.
+    /// Ends the import's other sessions, which drops their temporary slots and releases their locks.
     pub(super) async fn end_other_sessions(&self) -> Result<(), FollowError> {
         end_others(&mut *self.session.lock().await).await.map_err(failed)
     }
@@ -127,7 +129,7 @@ async fn end_others(session: &mut PgConnection) -> Result<(), Error> {
     Ok(())
 }
 
-/// Logs in once, to explain what is wrong with the address. Returns the server's major version.
+/// Makes a test login, so that any problem with the address gets a specific error. Returns the server's major version.
 async fn probe(options: &PgConnectOptions, address: &Address) -> Result<i32, FollowError> {
     let mut session = match connect(&options.clone().options([(MARKER, "on")])).await {
         Ok(session) => session,

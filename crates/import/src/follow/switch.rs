@@ -15,8 +15,8 @@ use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
 
-/// The source is closed only if the registry gave its permission this recently. Activating the tenant needs the
-/// registry, so closing the source is pointless while the registry is unreachable.
+/// How long the registry's permission to close the source stays valid. Activating the tenant needs the registry, so
+/// closing the source is pointless while the registry is unreachable.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The latest permission, and when the registry gave it.
@@ -31,8 +31,8 @@ pub(super) struct ImportSwitch<'a> {
 }
 
 impl<'a> ImportSwitch<'a> {
-    /// Also returns the sender on which [`ask_registry`] publishes the permission, and the receiver of the follower's
-    /// reports.
+    /// Returns the switch, a sender and a receiver. [`ask_registry`] publishes the permission on the sender. The
+    /// receiver gets the progress reports of the replication.
     pub(super) fn new(
         run: &'a Run<'a>,
         history: &'a History,
@@ -43,7 +43,7 @@ impl<'a> ImportSwitch<'a> {
         (switch, permits, reported)
     }
 
-    /// When the last attempt began to close the source.
+    /// The start time of the latest attempt to close the source.
     pub(super) fn closed_at(&self) -> Option<Instant> {
         self.closed_at
     }
@@ -92,7 +92,7 @@ impl Switch for ImportSwitch<'_> {
     }
 }
 
-/// Keeps the permission current. It returns only if the import cannot go on.
+/// Polls the registry to keep the permission to switch up to date. Returns only if the import cannot continue.
 pub(super) async fn ask_registry(run: &Run<'_>, permit: watch::Sender<Permit>) -> FollowError {
     loop {
         if let Some(operation) = run.look().await {

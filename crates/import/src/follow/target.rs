@@ -1,4 +1,6 @@
-//! The connection to the agent's `receive_changes` step, which also tunnels a loopback port to the side database.
+//! The connection to the agent that runs the `receive_changes` step.
+//!
+//! The connection also tunnels a local loopback port to the side database, which is the copy that the import fills.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -24,8 +26,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Connects to the agent; `lsn` is the dump's position. Returns a login for the side database, which works while
-    /// [`Target::serve`] runs.
+    /// Connects to the agent. `lsn` is the WAL position of the dump's snapshot. Also returns connection options for
+    /// the side database. They work only while [`Target::serve`] runs.
     pub(super) async fn connect(
         caller: &dyn Caller,
         endpoints: Vec<v1::Endpoint>,
@@ -70,7 +72,7 @@ impl Target {
         }
     }
 
-    /// Asks the agent to complete the step. The operation reports whether it succeeded.
+    /// Asks the agent to complete the step. The operation's state later shows whether the step succeeded.
     pub(super) async fn finish(mut self, proof: &[String]) {
         let mut message = [vec![DONE], proof.join("\n").into_bytes()].concat();
         message.truncate(FRAME_BYTES_MAX);

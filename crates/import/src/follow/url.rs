@@ -1,4 +1,4 @@
-//! Reads a `postgresql://` URL, the `PG` variables and the password file as libpq does.
+//! Reads a `postgresql://` URL, the `PG*` environment variables and the password file as libpq does.
 //!
 //! `pg_dump` gets the URL unchanged, and the import's own sessions must reach the same server in the same way.
 //! Parameters that those sessions do not support are refused. No error quotes the URL, because it may hold a password.
@@ -37,7 +37,7 @@ const IGNORED: [&str; 10] = [
     "tcp_user_timeout",
     "target_session_attrs",
 ];
-/// Parameters of libpq that only `pg_dump` would obey, with their variables.
+/// Parameters that are refused, each with its variable. `pg_dump` would obey them, but the import's sessions cannot.
 const REFUSED: [(&str, &str); 9] = [
     ("service", "PGSERVICE"),
     ("hostaddr", "PGHOSTADDR"),
@@ -87,14 +87,14 @@ impl Address {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let mut given = parameters(url)?;
         if let Some((_, name)) = REFUSED.iter().find(|(_, name)| variable(name).is_some()) {
-            return Err(refusal(format!("it does not support {name}")).fix(format!("unset {name}")));
+            return Err(refusal(format!("Reeve does not support {name}")).fix(format!("unset {name}")));
         }
         let mut take = |name: &str| {
             let default = USED.iter().find(|used| used.0 == name);
             given.take(name).or_else(|| variable(default?.1))
         };
         if take("channel_binding").as_deref() == Some("require") {
-            let failure = refusal("it does not support channel_binding=require");
+            let failure = refusal("Reeve does not support channel_binding=require");
             return Err(failure.fix("use sslmode=verify-full in its place"));
         }
 
@@ -113,7 +113,7 @@ impl Address {
         let client_cert =
             file("sslcert", ".postgresql/postgresql.crt").zip(file("sslkey", ".postgresql/postgresql.key"));
         if root_cert.as_ref().is_some_and(|path| path.as_os_str() == "system") {
-            let failure = refusal("it does not support sslrootcert=system");
+            let failure = refusal("Reeve does not support sslrootcert=system");
             return Err(failure.fix("name the file, such as /etc/ssl/certs/ca-certificates.crt"));
         }
         let ssl_mode = match take("sslmode").as_deref().unwrap_or("prefer") {
@@ -123,15 +123,15 @@ impl Address {
             "require" if root_cert.as_ref().is_some_and(|path| path.exists()) => PgSslMode::VerifyCa,
             "require" => PgSslMode::Require,
             "verify-ca" | "verify-full" if root_cert.is_none() => {
-                let failure = refusal("its sslmode needs the server's root certificate");
+                let failure = refusal("this sslmode needs the server's root certificate");
                 return Err(failure.fix("add sslrootcert=FILE"));
             }
             "verify-ca" => PgSslMode::VerifyCa,
             "verify-full" => PgSslMode::VerifyFull,
-            _ => return Err(refusal("its sslmode is not a value that libpq accepts")),
+            _ => return Err(refusal("the sslmode is not a value that libpq accepts")),
         };
         let mut address = Address {
-            port: port.map_err(|_| malformed("its port is not a number"))?,
+            port: port.map_err(|_| malformed("the port is not a number"))?,
             database: take("dbname").unwrap_or_else(|| user.clone()),
             password: take("password"),
             host,
@@ -174,7 +174,7 @@ impl Address {
 fn parameters(url: &str) -> Result<ConnInfo, UrlError> {
     let info = ConnInfo::parse_libpq_url(url).map_err(|error| match error {
         conninfo::Error::Scheme => {
-            refusal("it is not a postgresql:// URL").fix("import a dump without --follow")
+            refusal("the source is not a postgresql:// URL").fix("import a dump without --follow")
         }
         conninfo::Error::SeveralHosts => several_hosts(),
         conninfo::Error::Brackets => refusal(error.to_string()),
@@ -191,8 +191,8 @@ fn parameters(url: &str) -> Result<ConnInfo, UrlError> {
             continue;
         }
         let why = match REFUSED.iter().any(|refused| refused.0 == name) {
-            true => format!("it does not support the parameter {name}"),
-            false => "it does not support one of the parameters".to_owned(),
+            true => format!("Reeve does not support the parameter {name}"),
+            false => "Reeve does not support one of the parameters".to_owned(),
         };
         let supported: Vec<&str> = USED.iter().map(|used| used.0).collect();
         return Err(refusal(why).fix(format!("use only these: {}", supported.join(", "))));
@@ -209,7 +209,7 @@ fn malformed(why: &str) -> UrlError {
 }
 
 fn several_hosts() -> UrlError {
-    refusal("it names several hosts").fix("name only the primary")
+    refusal("the URL names several hosts").fix("name only the primary")
 }
 
 #[cfg(test)]

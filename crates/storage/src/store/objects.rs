@@ -9,7 +9,7 @@ use object_store::ObjectStoreExt;
 use super::{Reason, Store, StoreError};
 
 impl Store {
-    /// The names of all objects below a folder, relative to it.
+    /// The names of all objects below a folder, as paths relative to that folder.
     pub async fn list_below(&self, folder: &str) -> Result<BTreeSet<String>, StoreError> {
         let folder = self.path(folder);
         let prefix = format!("{folder}/");
@@ -20,7 +20,7 @@ impl Store {
         Ok(names)
     }
 
-    /// A small object, if it exists.
+    /// Reads a small object into memory. Returns `None` if the object does not exist.
     pub async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         crate::backup::get(self, name).await
     }
@@ -30,7 +30,7 @@ impl Store {
         crate::backup::delete_object(self, self.path(name)).await
     }
 
-    /// Writes an object of any size to another store, where it appears only once it is complete.
+    /// Copies an object of any size to another store. The copy becomes visible only when it is complete.
     pub async fn copy_object(&self, name: &str, to: &Store) -> Result<(), StoreError> {
         let object = self.objects().get(&self.path(name)).await.map_err(failed)?;
         let (mut left, mut upload) = (object.meta.size, to.upload(to.path(name)));

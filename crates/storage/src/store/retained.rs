@@ -1,4 +1,5 @@
-//! Writes objects that must be retained. It never overwrites an object, and uses S3 Object Lock if the bucket has it.
+//! Writes objects that must be retained. An object is never overwritten, and is locked if the bucket has S3 Object
+//! Lock.
 
 use std::time::SystemTime;
 
@@ -10,7 +11,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use super::s3::Bucket;
 use super::{Backend, Reason, Store, StoreError, xml};
 
-/// Whether a store locks what [`Store::put_retained`] writes.
+/// Whether a store locks the objects that [`Store::put_retained`] writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectLock {
     /// Locked in compliance mode: no account can delete an object's version before its retention date.
@@ -21,17 +22,18 @@ pub enum ObjectLock {
     NotChecked,
 }
 
-/// What [`Store::put_retained`] did.
+/// The outcome of [`Store::put_retained`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Put {
     /// The object holds the given bytes, written by this call or an earlier one.
     Stored,
-    /// An object of this name already exists with different content, which is returned. The object was not changed.
+    /// An object of this name already exists with different content, and was not changed. Holds the existing content.
     Conflict(Bytes),
 }
 
 impl Store {
-    /// Writes an object unless it exists. A bucket with Object Lock keeps it until `until`, which must be in the future.
+    /// Writes an object unless it already exists. A bucket with Object Lock retains the object until the time `until`,
+    /// which must be in the future.
     pub async fn put_retained(&self, name: &str, bytes: Bytes, until: SystemTime) -> Result<Put, StoreError> {
         let (path, create) = (self.path(name), PutMode::Create.into());
         let put = match (&self.backend, self.object_lock().await?) {
@@ -75,8 +77,8 @@ async fn ask(bucket: &Bucket) -> Result<ObjectLock, StoreError> {
     classify(status, &page)
 }
 
-/// Reads the response to `GetObjectLockConfiguration`. A transient failure is returned as an error, so that it cannot
-/// cause a write without a lock.
+/// Interprets the response to `GetObjectLockConfiguration`. A transient failure is returned as an error. If it were
+/// reported as `NotChecked`, objects would be written without a lock.
 fn classify(status: u16, page: &str) -> Result<ObjectLock, StoreError> {
     let has_code = |code: &str| xml::text(page, "Code").as_deref() == Some(code);
     match status {

@@ -21,11 +21,11 @@ use super::transport::Transport;
 use super::xml;
 use crate::http_client;
 
-/// Retries of one request.
+/// The maximum number of retries of one request.
 const RETRIES_MAX: usize = 4;
 const RETRY_MAX: Duration = Duration::from_secs(120);
 const SIGNED_FOR: Duration = Duration::from_secs(300);
-/// The maximum number of uploads in one listing. Once those are aborted, the next listing shows more.
+/// The maximum number of uploads in one listing. After the listed uploads are aborted, the next listing shows more.
 const UPLOADS_MAX: &str = "1000";
 
 /// The client for one bucket.
@@ -59,7 +59,7 @@ impl Bucket {
             .with_bucket_name(bucket)
             .with_region(&settings.region)
             .with_endpoint(url.as_str().trim_end_matches('/'))
-            // Always given: without credentials `object_store` would ask the instance metadata service.
+            // Always pass credentials. Without them, `object_store` would query the instance metadata service.
             .with_credentials(credentials::provider(bucket, settings, inline)?)
             .with_virtual_hosted_style_request(!settings.path_style)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
@@ -85,7 +85,8 @@ impl Bucket {
         })
     }
 
-    /// A client that signs and sends these headers, and a checksum, with each upload. It shares the connections.
+    /// A client that adds these headers and a checksum to each upload, and signs them. It reuses this bucket's
+    /// connections.
     pub(super) fn with_headers(&self, headers: HeaderMap) -> Result<AmazonS3, StoreError> {
         let options = ClientOptions::new().with_allow_http(true).with_default_headers(headers);
         let builder = AmazonS3Builder::clone(&self.builder)
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uploads_are_read_from_a_page() {
+    fn uploads_are_parsed_from_a_listing() {
         let page = "<ListMultipartUploadsResult><Bucket>b</Bucket><Upload><Initiated>x</Initiated><Key>p/a</Key><UploadId>1</UploadId></Upload><Upload><UploadId>2</UploadId><Key>p/b</Key></Upload></ListMultipartUploadsResult>";
         let of = |key: &str, id: &str| UnfinishedUpload { key: key.into(), id: id.into() };
         assert_eq!(read_uploads(page), [of("p/a", "1"), of("p/b", "2")]);

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::http_client::is_loopback;
 
-/// How to reach a bucket. Keys are read from files or the environment, never from the configuration.
+/// How to reach a bucket. Access keys are read from files or the environment, never from the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct S3Settings {
@@ -35,7 +35,8 @@ pub struct S3Settings {
     pub ca_file: PathBuf,
     /// Allows plain HTTP to an endpoint that is not on loopback.
     pub allow_plain_http: bool,
-    /// The timeout of a request without a response. An upload of more than 1 MiB gets eight times as long.
+    /// How long to wait for the response to a request. For an upload of more than 1 MiB, the wait is eight times as
+    /// long.
     pub patience_ms: u64,
 }
 
@@ -67,7 +68,7 @@ impl Default for S3Settings {
 }
 
 impl S3Settings {
-    /// Checks the settings. The error is the key that is wrong, and why.
+    /// Checks the settings. The error holds the name of the invalid setting and the reason.
     pub fn validate(&self) -> Result<(), (&'static str, String)> {
         let wrong = |field, why: &str| Err((field, why.to_owned()));
         if self.region.is_empty() {

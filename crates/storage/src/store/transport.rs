@@ -17,10 +17,10 @@ use url::Url;
 use super::upload::PART_BYTES;
 use crate::http_client::{self, RequestError};
 
-/// `reqwest` counts the time to send a body towards its timeout, so an upload gets one timeout period per this many
-/// bytes.
+/// The number of bytes that an upload must send within one timeout period. Large uploads need a longer timeout,
+/// because `reqwest`'s timeout includes the time to send the body.
 const BYTES_PER_TIMEOUT: usize = 1 << 20;
-/// The longest response that is not an object: a listing or an error.
+/// The maximum size of a listing or an error response. The size of a downloaded object is not limited.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The HTTP clients for one server.
@@ -93,7 +93,7 @@ fn build(builder: reqwest::ClientBuilder) -> Result<reqwest::Client, String> {
     builder.build().map_err(|error| error.to_string())
 }
 
-/// Classifies a transport error. Its kind decides whether `object_store` retries.
+/// Classifies a transport error. The kind of the returned error decides whether `object_store` retries.
 fn explain(server: &Url, error: &HttpError) -> HttpError {
     let error = RequestError::new(server, error);
     let kind = match error {

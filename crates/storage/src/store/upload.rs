@@ -1,4 +1,4 @@
-//! Uploads one object: a small one in a single request, a larger one in parts of equal size.
+//! Uploads an object. A small object is sent in a single request, and a larger object in parts of equal size.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use super::error::{Reason, StoreError};
 
 /// The size of a part. S3 requires at least 5 MiB, and some stores require parts of equal size.
 pub(super) const PART_BYTES: usize = 8 << 20;
-/// S3's limit.
+/// The maximum number of parts that S3 allows in one upload.
 const PARTS_MAX: usize = 10_000;
-/// Parts that are sent at the same time.
+/// The maximum number of parts that are sent at the same time.
 const IN_FLIGHT_MAX: usize = 4;
 
 /// An object that is being uploaded. End it with [`Upload::finish`] or [`Upload::abort`].
@@ -76,7 +76,7 @@ impl Upload {
         let Err(error) = upload.complete().await else {
             return Ok(());
         };
-        // The request may have succeeded, with only its response lost.
+        // The request may have succeeded even though its response was lost. Check whether the object exists.
         match self.store.head(&self.path).await {
             Ok(found) if found.size == self.bytes => Ok(()),
             _ => Err(StoreError::of_store(&error)),

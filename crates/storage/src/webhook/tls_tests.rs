@@ -28,7 +28,7 @@ async fn post(url: &str, ca_pem: &str, identity_pem: &str, bearer_token: &str) -
 }
 
 #[tokio::test]
-async fn each_missing_or_wrong_credential_names_its_remedy() {
+async fn the_error_for_a_missing_or_wrong_credential_names_the_remedy() {
     let (ca, other) = (Ca::new("Clinic").unwrap(), Ca::new("Other").unwrap());
     let url = ca.serve(Router::new().fallback(receive)).await.unwrap();
     let identity = |ca: &Ca| ca.issue("reeve").map(|own| own.cert + &own.key).unwrap();
@@ -75,7 +75,7 @@ async fn the_files_that_openssl_writes_are_accepted() {
         std::fs::write(folder.path().join("key"), &key).unwrap();
         openssl("req -new -key key -subj /CN=reeve -out csr");
         let cert = openssl("x509 -req -in csr -CA ca -extfile v3 -text");
-        // The chain is in the wrong order, and each part is from a Windows editor.
+        // The chain is in the wrong order, and each part has a BOM and CRLF, as if saved by a Windows editor.
         let windows = |pem: &str| format!("\u{feff}{}", pem.trim().replace('\n', "\r\n"));
         let (root, own) = (windows(&ca.pem()), windows(&key) + &windows(&cert));
         post(&url, &root, &(root.clone() + &own), "s3cr3t").await.expect(make_key);

@@ -3,7 +3,7 @@
 //! ```text
 //! middleware (authenticate, apply limits) ─► parse ─► authorize (policy) ─► propose or read ─► respond
 //! ```
-//! This module does not decide what a command does, and does not name the libraries behind consensus.
+//! This module does not implement commands, and does not refer to the libraries that implement consensus.
 
 mod context;
 mod enrollment;
@@ -65,21 +65,22 @@ const HEALTH_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub limits: Limits,
-    /// Whether to serve the empty call, which only benchmarks need.
+    /// Whether to serve `BenchService.Empty`, a call that does nothing. Only benchmarks need it.
     pub empty: bool,
-    /// How long scheduled backups of the registry are kept. `None` if none are taken.
+    /// How long scheduled backups of the registry are kept. `None` if no backups are scheduled.
     pub backups_kept_ms: Option<u64>,
 }
 
 /// Why the routes could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The descriptors that this program carries cannot be read.
+    /// The protobuf descriptors that are compiled into this program cannot be read.
     #[error("cannot start gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// Describes the services of port 7400. The descriptors also hold the peer service, which is not served here.
+/// Builds gRPC reflection for the services of port 7400. The services are listed by name, because the descriptors also
+/// include the peer service, which this port does not serve.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
     let public = reeve_proto::Rpc::ALL.iter().filter_map(|rpc| rpc.path().split('/').nth(1));
     let services: std::collections::BTreeSet<&str> = public.chain(["grpc.health.v1.Health"]).collect();
@@ -89,14 +90,14 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
     services.into_iter().fold(builder, |builder, name| builder.with_service_name(name))
 }
 
-/// All services of port 7400, for a server whose connections carry the peer's identity.
+/// Builds the routes for all services of port 7400. The server must attach the peer's identity to each connection.
 ///
 /// Once `shutdown` is cancelled, open-ended calls end; other calls run to completion.
 pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) -> Result<Routes, Error> {
     request::descriptors::load();
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(services::health::run(reporter, node.consensus.clone()));
-    // Many clients, such as Python's and Postman, know only the older version of the protocol.
+    // Many clients, such as Postman and Python's gRPC library, support only the older version of reflection, v1alpha.
     let (reflection, reflection_v1alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let ctx = HandlerContext::new(node, &options.limits, shutdown);
 
@@ -164,7 +165,8 @@ pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) 
             services::integrity::IntegrityHandler { ctx: context_of() }
         ))
         .add_service(serve!(UsageServiceServer, services::usage::UsageHandler { ctx: context_of() }))
-        // Masking rules and a push may be larger than other requests; `concurrency` applies each call's own limit.
+        // Requests with masking rules or schema files may be larger than other requests, so the next three services
+        // accept larger messages. The `concurrency` module still applies the size limit of each kind of call.
         .add_service(
             CdcServiceServer::new(services::cdc::CdcHandler { ctx: context_of() })
                 .max_decoding_message_size(request_bytes.max(MESSAGE_BYTES_MAX)),

@@ -44,20 +44,24 @@ use crate::node::context::NodeContext;
 use crate::policy::{self, Denied, Intent, Permit};
 use reeve_consensus::{Committed, PublishedState, ReadConsistency, ReadView, RemovalPermit, Unavailable};
 
-/// After this long without contact with a quorum, a node marks its responses as stale even if the caller set no bound.
+/// After this long without contact with a quorum, a node marks its responses as stale, even if the caller set no
+/// staleness bound.
 const FRESH_MAX: Duration = Duration::from_secs(10);
-/// Timeout of the one linearizable read that a node makes when it does not know a certificate's principal yet.
+/// When a node does not know a certificate's principal yet, it catches up with one linearizable read. This is the
+/// timeout of that read.
 const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most attempts to evaluate and propose a command while the policies keep changing.
+/// The maximum number of times that a command is proposed. A command is checked and proposed again if the policies
+/// changed between the check and the commit.
 const POLICY_ATTEMPTS: usize = 3;
 /// The retry delay suggested while the archive repairs itself.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
 ///
-/// For each handler, the compiler proves several times that the handler's future is `Send`, by visiting every type that
-/// the future holds. Those proofs are the largest part of this crate's compile time. The compiler does not look inside
-/// a trait object, so the fields are behind one. For the same reason, the most used methods return boxed futures.
+/// The fields are wrapped in a trait object to save compile time. For each handler, the compiler proves several times
+/// that the handler's future is `Send`, by visiting every type that the future holds. These proofs are the largest
+/// part of this crate's compile time, but they do not look inside a trait object. For the same reason, the most
+/// frequently used methods return boxed futures.
 #[derive(Clone)]
 pub(super) struct HandlerContext(Arc<dyn Borrow<Shared> + Send + Sync>);
 
@@ -129,7 +133,7 @@ pub(super) struct LivenessView {
 }
 
 impl LivenessView {
-    /// Converts an operation to its wire form, and adds what it is waiting for.
+    /// Converts an operation to its wire form, and adds its progress and the reason why it is waiting.
     pub(super) fn operation(&self, operation: &Operation) -> v1::Operation {
         let decision = decide_next(&self.state, operation, &self.liveness, self.now);
         let is_silent = matches!(decision, Some(OperationDecision::Wait(WaitReason::AgentSilent { .. })));
@@ -164,14 +168,14 @@ impl HandlerContext {
         }))
     }
 
-    /// Splits a request into the call that the middleware admitted and its message.
+    /// Splits a request into two parts: the `AdmittedCall` that the middleware attached, and the request's message.
     pub(super) fn admit<T>(&self, request: Request<T>) -> Result<(AdmittedCall, T), Status> {
         let (_, mut extensions, wire) = request.into_parts();
         let call = extensions.remove::<AdmittedCall>().ok_or(Denied::NoIdentity)?;
         Ok((call, wire))
     }
 
-    /// Counts a rejection by a rate or concurrency limit.
+    /// Returns `checked`, the result of a rate or concurrency check. If it is a rejection, counts it in the metrics.
     pub(super) fn counted<T>(&self, class: LimitClass, checked: Result<T, Status>) -> Result<T, Status> {
         if checked.is_err() {
             self.node.metrics.too_much(class.as_str());
@@ -213,7 +217,8 @@ impl HandlerContext {
         Ok(self.read(call, ReadConsistency::Linearizable).await?.state)
     }
 
-    /// Reads State at the requested level. The result is marked stale if it exceeds the staleness bound.
+    /// Reads State at the requested consistency level. The result is marked stale if its age exceeds the staleness
+    /// bound.
     pub(super) fn read<'a>(
         &'a self,
         call: &'a AdmittedCall,
@@ -234,8 +239,9 @@ impl HandlerContext {
         })
     }
 
-    /// Waits for consensus. A forwarded call runs on the consensus thread and must not depend on the API thread, so it
-    /// bypasses the `WakerRelay`, whose task runs on the API thread.
+    /// Awaits a future that consensus completes, normally through the `WakerRelay`. A forwarded call bypasses the
+    /// relay. Such a call runs on the consensus thread and must not depend on the API thread, where the relay's task
+    /// runs.
     async fn wait<F: Future + Unpin>(&self, call: &AdmittedCall, work: F) -> F::Output {
         match call.is_forwarded {
             true => work.await,
@@ -275,7 +281,7 @@ impl HandlerContext {
 
     /// Builds the request's idempotency key.
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
-        // The log's clock advances only with writes. Use the wall clock too, so that an old request id counts as
+        // The State's clock advances only with writes. Use the wall clock too, so that an old request id counts as
         // expired even if there has been no recent write.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
@@ -337,8 +343,8 @@ impl HandlerContext {
         removal_permit.map_err(unavailable)
     }
 
-    /// Like `propose`. With `validate_only`, it applies the command to a private copy of the State instead, and returns
-    /// that result or refusal.
+    /// Proposes a command, like `propose`. If `validate_only` is set, proposes nothing: applies the command to a
+    /// private copy of the State, and returns the result or the refusal.
     pub(super) async fn propose_or_dry_run(
         &self,
         call: &AdmittedCall,
@@ -367,12 +373,12 @@ impl HandlerContext {
         })
     }
 
-    /// Forwards a heartbeat, and returns whether the leader received it.
+    /// Forwards an agent's heartbeat to the leader, and returns whether the leader received it.
     pub(super) async fn record_heartbeat(&self, beat: AgentHeartbeat) -> bool {
         self.node.liveness.report(beat).await
     }
 
-    /// An operation, from State or from the archive.
+    /// Looks up an operation, first in State and then in the archive.
     pub(super) async fn find_operation(
         &self,
         state: &State,
@@ -400,7 +406,7 @@ impl HandlerContext {
         })
     }
 
-    /// Hashes a State that is at least as new as `state`. Returns that State and its hash.
+    /// Hashes `state` or a newer State. Returns the State that was hashed, and its hash.
     pub(super) async fn hash(
         &self,
         state: &StateView,

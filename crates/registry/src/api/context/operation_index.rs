@@ -1,7 +1,8 @@
-//! An index of operations, newest first, updated from State so that a page can start at any key.
+//! An index that sorts operations newest first, so that a page of a listing can start at any key. The index is updated
+//! from State on each use.
 //!
 //! ```text
-//! last indexed State ─► diff with the current State ─► order ─► a page of it
+//! last indexed State ─► diff with the current State ─► update the sorted keys ─► read one page
 //! ```
 
 use std::cmp::Reverse;
@@ -53,7 +54,7 @@ struct IndexState {
 }
 
 impl OperationIndex {
-    /// Returns the order of these operations. The cost is proportional to the changes since the last call.
+    /// Returns the sorted keys of `operations`. The cost is proportional to the number of changes since the last call.
     pub(crate) fn of(&self, operations: &Operations) -> OrdSet<OperationSortKey> {
         let mut known = self.0.lock();
         let IndexState { of, order } = &mut *known;

@@ -1,4 +1,5 @@
-//! Evaluates the policies before a call's command is proposed, and finds or requests its approval.
+//! Evaluates the policies before a command is proposed. If the command needs an approval, finds or requests the
+//! approval.
 
 use reeve_convert as convert;
 use reeve_domain::access::database_login;
@@ -30,7 +31,7 @@ impl HandlerContext {
         if matches!(permit.check_policies(&self.state(), call.rpc, intent.command()), Ok(None)) {
             return Ok(());
         }
-        // This node may not have applied a recent approval, or the removal of a policy.
+        // Catch up first, because this node may not have applied a recent approval or a recent removal of a policy.
         let state = self.read(call, ReadConsistency::Linearizable).await?.state;
         let Some(need) = permit.check_policies(&state, call.rpc, intent.command())? else {
             return Ok(());
@@ -53,8 +54,9 @@ impl HandlerContext {
             let found = own.find(|known| wanted(known.status_at(state, controllers::now(state))));
             found.map(|known| known.request.id.clone())
         };
-        // A retry may use an approval that its first attempt already used, because a retry only gets the stored
-        // response. If that response expires meanwhile, the state machine refuses the used approval.
+        // A retry may present the approval that its first attempt already used. This is safe because the command does
+        // not run again: the retry only gets the stored response. If the stored response expires before the retry is
+        // applied, the state machine refuses the used approval.
         let is_retry = intent.key().is_some_and(|key| state.requests.recall(requester, key).is_some());
         let usable = find(&state, &|status| status == approval::Status::Approved)
             .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));
@@ -64,7 +66,7 @@ impl HandlerContext {
                     .is_ok_and(|known| is_same_person(&state, holder(&state, requester), &known.decider))
             {
                 let why = format!(
-                    "you and the approver of {id} now count as one person; have it rejected, and ask again"
+                    "you and the approver of {id} now count as one person; have {id} rejected, and ask again"
                 );
                 return Err(error::status(Reason::PermissionDenied, why, &[]));
             }
@@ -77,7 +79,7 @@ impl HandlerContext {
             Some(id) => id,
             None => {
                 if let Command::Login(database_login::Order::Create(order)) = intent.command() {
-                    // An approver must not be asked for a login that would be refused.
+                    // Check the order first, so that no one is asked to approve a login that would be refused anyway.
                     order.check(&state, requester).map_err(|refusal| convert::refusal(&refusal))?;
                 }
                 let mut order = need.request(ApprovalId::from_random(rand::random()), content, fields.shown);
@@ -95,7 +97,7 @@ impl HandlerContext {
             }
         };
         let why = match &*need.policy {
-            policy::ACCESS_REQUEST => "your request for access waits for an admin".to_owned(),
+            policy::ACCESS_REQUEST => "your request for access needs an admin's approval".to_owned(),
             policy => format!("policy {policy} asks for a second person's approval"),
         };
         let message = format!(

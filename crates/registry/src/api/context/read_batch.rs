@@ -3,10 +3,11 @@
 //! ```text
 //! first read opens a batch ─► yields so that others join ─► closes it ─► asks consensus ─► shares the view
 //! ```
-//! Without batching, the first read would start its own round and the others would wait for a second one. No read joins
-//! after the request is sent: the result could miss a write acknowledged before that read arrived.
+//! Without batching, the first read would start a round of consensus alone, and the other reads would wait for a
+//! second round. A read cannot join a batch whose request was already sent, because the result could miss a write that
+//! was acknowledged before this read arrived.
 //!
-//! The read that opens a batch is its host, and those that join it are its guests.
+//! The read that opens a batch is called the host. The reads that join the batch are called guests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// After a batch this large, the next one stays open until the runtime's timer ticks (within a millisecond). A round of
-/// consensus costs about as much as sending this many responses, so waiting for more reads pays off. A lone read does
-/// not wait for the timer.
+/// If a batch had at least this many guests, the next batch stays open until the runtime's timer ticks (within a
+/// millisecond). At that load it pays to wait for more reads, because a round of consensus costs about as much as
+/// sending this many responses. At lower load, a read does not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 
@@ -77,8 +78,10 @@ impl<T> Clone for ReadBatcher<T> {
 }
 
 impl<T: Clone> ReadBatcher<T> {
-    /// Returns the result of `ask`, or of another call's `ask` that started after this call began. `ask` must be lazy
-    /// and finish by the deadline. If the host fails or is dropped, each guest runs its own `ask`.
+    /// Returns the result of this call's `ask`, or the result of the host's `ask`. The host's `ask` always starts
+    /// after this call began. If the host fails or is dropped, each guest runs its own `ask`.
+    ///
+    /// `ask` must do nothing until it is polled, and must finish by the deadline.
     pub(crate) async fn answer<E>(
         &self,
         deadline: Instant,

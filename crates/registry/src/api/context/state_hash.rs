@@ -1,10 +1,10 @@
 //! Computes and caches the hash of State, one computation at a time.
 //!
-//! Any number of concurrent requests cost at most two computations, whatever changes meanwhile.
+//! At most two computations serve any number of concurrent requests, even if the State changes in the meantime.
 //!
 //! ```text
 //! ask ─► cached hash is recent enough? ─► return it
-//!                  └ no: wait until none is running ─► check again ─► hash the current State for all waiters
+//!                  └ no: wait for the running computation ─► check again ─► hash the current State for all waiters
 //! ```
 
 use std::sync::Arc;
@@ -36,7 +36,8 @@ impl StateHashCache {
         StateHashCache { known: Arc::default(), reckon: Arc::new(reckon) }
     }
 
-    /// Returns the hash of a State no older than `state`, with that State. `now` is called once the lock is held.
+    /// Returns `state` or a newer State, together with its hash. `now` must return the current State; it is called
+    /// only after the lock is acquired.
     pub(crate) async fn of(
         &self,
         state: &Arc<PublishedState>,
@@ -78,13 +79,13 @@ mod tests {
 
     use super::*;
 
-    /// A State after `changes` changes.
+    /// Builds a State whose revision and applied index are both `changes`.
     fn after(changes: u64) -> Arc<PublishedState> {
         let state = State { revision: reeve_domain::Revision(changes), ..State::default() };
         Arc::new(PublishedState { state, applied_index: changes })
     }
 
-    /// A cache that signals when a computation starts, and finishes it only when the test allows.
+    /// A cache that signals the start of each computation. The computation then blocks until the test releases it.
     fn slow() -> (StateHashCache, mpsc::Receiver<u64>, mpsc::Sender<()>) {
         let (begun, begins) = mpsc::channel();
         let (go, goes) = mpsc::channel::<()>();
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn requests_during_a_computation_share_the_next_one() {
+    async fn requests_that_arrive_during_a_computation_share_the_next_computation() {
         const ASKERS: u64 = 20;
         let (hashes, begins, go) = slow();
         let now = Arc::new(AtomicU64::new(0));

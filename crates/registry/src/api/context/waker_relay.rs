@@ -1,11 +1,12 @@
-//! Batches wake-ups from another thread through one task on the calls' own thread.
+//! Batches the wake-ups that another thread sends to waiting calls. One relay task, on the same thread as the calls,
+//! receives the wake-ups and wakes the calls together.
 //!
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
 //! ```
-//! A runtime polls tasks woken from another thread only when its local queue is empty. Without the relay, the
-//! connection's task would therefore run after every single call. Each response would cost a TLS record and a system
-//! call on both sides.
+//! When another thread wakes a task, the runtime polls that task only once its local queue is empty. A finished call
+//! puts its connection's task in the local queue. Without the relay, the connection would therefore send each response
+//! before the next call runs. Each response would cost a TLS record and a system call on both sides.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -14,7 +15,8 @@ use std::task::{Context, Wake, Waker};
 
 use tokio::sync::mpsc;
 
-/// The most calls woken in one batch. The queue needs no bound: each waiting call holds a concurrency permit.
+/// The maximum number of calls to wake in one batch. The queue itself needs no bound, because the concurrency limits
+/// already bound the number of waiting calls.
 const AT_ONCE_MAX: usize = 1_024;
 
 /// A handle to the relay task, which ends when the last handle is dropped.
@@ -71,7 +73,7 @@ mod tests {
 
     const CALLS: usize = 20;
 
-    /// How many responses a connection finds on each poll after another thread has completed all calls at once.
+    /// Completes all calls at once from another thread. Returns how many responses the connection found on each poll.
     async fn sent_together(relay: Option<WakerRelay>) -> Vec<usize> {
         let (answer, mut answers) = mpsc::unbounded_channel();
         let connection = tokio::spawn(async move {

@@ -1,4 +1,5 @@
-//! Has the leader sign a certificate, and writes its audit record before returning it.
+//! Issues certificates. The leader signs each certificate, and an audit record is written before the certificate is
+//! returned.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

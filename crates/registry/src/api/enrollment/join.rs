@@ -38,8 +38,10 @@ pub(crate) struct Enrollment {
 }
 
 impl PresentedToken {
-    /// Parses a token. A second use of the token counts as a retry only if it has the same `request_parts`, such as the
-    /// CSR. A malformed token gets the same error as an unknown one.
+    /// Parses a token. A malformed token gets the same error as an unknown token.
+    ///
+    /// `request_parts`, such as the CSR, identify the request. A second use of the token counts as a retry only if its
+    /// `request_parts` are the same.
     pub(crate) fn parse(
         id: &str,
         secret: &str,
@@ -79,11 +81,11 @@ impl PresentedToken {
     }
 }
 
-/// Registers the token that a rejoining node generated, if the node presents the certificate of its former id. Returns
-/// the former id.
+/// Lets a node rejoin under a new id without an admin. The node generates its own join token, and presents the
+/// certificate of its former id. This function registers that token and returns the former id.
 ///
-/// If the former id was already removed, nothing is registered. Either an earlier attempt has registered the token, or
-/// an admin must create one.
+/// If the former id was already removed from the cluster, nothing is registered. The node can then join only if an
+/// earlier attempt registered the token, or if an admin creates a token.
 pub(crate) async fn vouch(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -103,7 +105,7 @@ pub(crate) async fn vouch(
         region: None,
         group: None,
         tenants: BTreeSet::new(),
-        // The token is redeemed at once. The TTL is how long the node can retry after a lost response.
+        // The token is redeemed at once, so the TTL only limits how long the node can retry after a lost response.
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
         external: false,
@@ -112,7 +114,7 @@ pub(crate) async fn vouch(
     Ok(Some(former))
 }
 
-/// Accepts a service's or a person's token, single-use or not, and returns the principal.
+/// Enrolls a service or a person with a single-use or reusable token, and returns the principal.
 pub(crate) async fn enroll(
     ctx: &HandlerContext,
     call: &AdmittedCall,

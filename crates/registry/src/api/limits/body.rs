@@ -3,7 +3,8 @@
 //! ```text
 //! network ─► LimitedBody: declared too long? ─► bytes within the limit? ─► in time? ─► tonic ─► handler
 //! ```
-//! A request's bytes are released when it is answered. In a stream, a message's bytes are released when it is complete.
+//! A request's bytes count against the limit until the request is answered. In a stream, a message's bytes count only
+//! until the message has fully arrived.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,17 +25,18 @@ use super::concurrency::{CALL_PAUSE, refuse};
 /// The prefix of each message: a flag and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
-/// Reserves a request's bytes until the last clone is dropped.
+/// Reserves a request's bytes until the last clone of this permit is dropped.
 pub(crate) type BytesPermit = Arc<Mutex<KeyedPermit<Arc<str>>>>;
 
 /// The limits on one request body.
 #[derive(Clone)]
 pub(crate) struct BodyLimits {
-    /// The longest message.
+    /// The maximum size of one message.
     pub message: PermitLimit,
     /// How long the whole body may take to arrive. `None` for an open-ended stream.
     pub timeout: Option<PermitLimit>,
-    /// Accounts for the body's bytes. `None` for kinds of call that are too few and too small to need accounting.
+    /// Counts the body's bytes against the limit on bytes in flight. `None` if calls of this kind are so few and so
+    /// small that they need not be counted.
     pub weight: Option<BytesPermit>,
 }
 
@@ -78,7 +80,7 @@ struct LimitedBody {
     messages: MessageFraming,
     seen: usize,
     until: Option<Instant>,
-    /// Set on the first wait: a body that is available at once needs no timer.
+    /// The timer for `until`. It is created only when the body first has to wait for data.
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
@@ -101,8 +103,8 @@ impl LimitedBody {
         weight.lock().resize(size).map_err(|full| refuse(full, CALL_PAUSE))
     }
 
-    /// Whether the timeout has expired. Checked only after a wait, which saves reading the clock for bodies that are
-    /// available at once.
+    /// Whether the timeout has expired. Always false if the body has never had to wait for data, which saves reading
+    /// the clock.
     fn is_late(&self) -> bool {
         self.alarm.is_some() && self.until.is_some_and(|until| Instant::now() >= until)
     }
@@ -152,7 +154,7 @@ impl http_body::Body for LimitedBody {
 /// Tracks message boundaries in the incoming bytes.
 #[derive(Default)]
 struct MessageFraming {
-    /// Bytes received of the incomplete message, including its prefix.
+    /// How many bytes of the current message have arrived so far, including its prefix.
     held: usize,
     length: usize,
 }
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_counts_until_it_is_complete_for_any_chunk_size() {
+    fn bytes_of_the_incomplete_message_are_counted_for_any_chunk_size() {
         let sent = [message(3), message(0), message(300)].concat();
         for size in 1..sent.len() {
             let (mut messages, mut seen) = (MessageFraming::default(), 0);

@@ -1,10 +1,11 @@
-//! Limits the calls in flight and their bytes, open streams and agent sessions.
+//! Limits the number of calls in flight, open streams and agent sessions. Also limits the bytes in flight.
 //!
 //! ```text
 //! call ─► which kind? ─► a permit for its principal ─► handler ─► response ─► last byte sent: permit released
 //!            └ a call: its bytes are counted as they come in       full ─► RESOURCE_EXHAUSTED, and a retry delay
 //! ```
-//! A caller therefore never has more unsent responses than permits. Large responses also count against a byte limit.
+//! A call holds its permit until the last byte of the response is sent, so the permits also limit how many unsent
+//! responses a caller can have. Large responses count against a byte limit as well.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,9 +31,10 @@ use crate::config::Limits;
 pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// The retry delay for streams and connections, which are long-lived.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
-/// Allows for an agent's one replication report and one `GetAdmission` call, plus calls that it has abandoned.
+/// An agent has one replication report and one `GetAdmission` call in flight. The other permits are for calls that the
+/// agent has abandoned but that are still running.
 const REPLICATION_CALLS_PER_AGENT: usize = 16;
-/// The largest schema push, or request with masking rules.
+/// The maximum size of a request that carries schema files or masking rules.
 const PUSH_BYTES: PermitLimit = PermitLimit {
     setting: "the limit of a schema push or of masking rules",
     most: reeve_pki::connector::MESSAGE_BYTES_MAX,
@@ -54,7 +56,8 @@ pub(crate) enum CallKind {
     Reflection,
     /// Renews the certificate of an agent or a node.
     Renewal,
-    /// Renews a primary's lease, or lets a new primary admit clients. No other kind of call can crowd it out.
+    /// Renews a primary's lease, or lets a new primary admit clients. These calls have their own permits, so other
+    /// calls cannot crowd them out.
     Replication,
     /// Stays open until the caller closes it.
     Stream,
@@ -104,7 +107,7 @@ impl CallKind {
             | CallKind::Join
             | CallKind::Renewal
             | CallKind::Replication => false,
-            // Health can be watched, and reflection is a stream of requests.
+            // The health service has a streaming `Watch` method, and reflection is a stream of requests.
             CallKind::Health | CallKind::Reflection | CallKind::Stream | CallKind::Session => true,
         }
     }
@@ -121,7 +124,8 @@ pub(crate) struct ConcurrencyLimiter {
     sessions: KeyedSemaphore<Arc<str>>,
     /// Bytes of incoming requests.
     bytes: KeyedSemaphore<Arc<str>>,
-    /// Bytes of incoming requests from agents and nodes, kept apart so that other callers cannot exhaust them.
+    /// Bytes of incoming requests from agents and nodes. This budget is separate, so that other callers cannot use it
+    /// up.
     bytes_of_agents: KeyedSemaphore<Arc<str>>,
     /// Bytes of large outgoing responses.
     answers: KeyedSemaphore<Arc<str>>,
@@ -166,7 +170,7 @@ impl ConcurrencyLimiter {
                 "limits.renewals_per_principal",
                 limits.renewals_per_principal,
             ),
-            // There is only a limit per agent and none on the total, so that one agent never waits for others.
+            // Each agent has a limit, but the total is unlimited, so that one agent never waits for other agents.
             replication: seats(
                 "the number of replication calls",
                 usize::MAX,
@@ -245,7 +249,7 @@ impl ConcurrencyLimiter {
         let counted =
             |bytes: &KeyedSemaphore<Arc<str>>| Some(BytesPermit::new(Mutex::new(bytes.none(who.clone()))));
         let (message, weight) = match kind {
-            // Few of these are admitted and all are small, so their bytes are not counted.
+            // These calls are limited to a small number and a small size, so their bytes are not counted.
             CallKind::Join | CallKind::Health | CallKind::Reflection => (self.bytes_joiner, None),
             CallKind::Renewal | CallKind::Replication | CallKind::Session => {
                 (self.bytes_each, counted(&self.bytes_of_agents))
@@ -269,12 +273,12 @@ impl ConcurrencyLimiter {
     }
 }
 
-/// The error for a reached limit. It names the limit and a retry delay, with jitter so that callers do not retry
-/// together.
+/// Builds the error for a call that exceeds a limit. The error names the limit and suggests a retry delay. The delay
+/// has jitter, so that callers do not all retry at the same time.
 pub(crate) fn refuse(full: LimitReached, pause: Duration) -> Status {
     let after = pause.mul_f64(0.5 + rand::random::<f64>());
     let message = format!(
-        "{} is {}, and that limit is reached; close some, or try again later",
+        "{} is {}, and that limit is reached; send fewer requests at once, or try again later",
         full.setting, full.most
     );
     let most = full.most.to_string();
@@ -288,8 +292,8 @@ pub(crate) fn refuse_connection(full: LimitReached) -> Status {
 }
 
 impl CallPermit {
-    /// Applies the body limits of the call's kind. The bytes are released once the request is answered or, for an
-    /// open-ended call, as soon as they are read.
+    /// Applies the body limits for this kind of call. The request's bytes stay reserved until the request is answered.
+    /// For an open-ended call, they stay reserved only until they are read.
     pub(crate) fn let_in(&mut self, request: Request) -> Request {
         if let Some(answer) = &mut self.answer {
             answer.leaves_by(request.extensions().get::<Peer>());
@@ -315,7 +319,8 @@ impl CallPermit {
     }
 }
 
-/// The body of an open-ended response. HTTP/2 may still buffer its last messages after it ends.
+/// The body of an open-ended response. Each chunk holds the call's permit, because HTTP/2 may still buffer the last
+/// chunks after the body has ended.
 struct StreamBody {
     body: axum::body::Body,
     seat: Arc<KeyedPermit<Arc<str>>>,

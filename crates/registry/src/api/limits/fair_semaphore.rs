@@ -28,7 +28,8 @@ impl FairSemaphore {
         FairSemaphore { all: Arc::new(Semaphore::new(all)), each, lines: Arc::default() }
     }
 
-    /// Waits for a permit. At most `each` calls of one principal hold a permit or wait in the shared queue.
+    /// Waits for a permit. Up to `each` calls of one principal can hold a permit or wait in the shared queue. Further
+    /// calls wait in that principal's own queue.
     pub(crate) async fn take(&self, who: &Arc<str>) -> Result<FairPermit, AcquireError> {
         let own = self.line_of(who).acquire_owned().await?;
         let all = self.all.clone().acquire_owned().await?;

@@ -14,12 +14,13 @@ use tonic::Status;
 
 use crate::config::{Rate, Rates};
 
-/// The most buckets per class. Idle ones are evicted; if none is idle, new callers must wait.
+/// The maximum number of buckets per class. Above this number, idle buckets are evicted. If too many buckets remain,
+/// the call that triggered the eviction is rejected.
 const KEYS_MAX: usize = 100_000;
-/// The number of calls between two checks of the number of buckets.
+/// The buckets are counted once in this many calls.
 const COUNT_EVERY: u64 = 1_024;
 
-/// The class under which a rejection by a limit is counted.
+/// The class of a call. When a limit rejects the call, the metrics count the rejection under this class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitClass {
     Read,
@@ -123,7 +124,8 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
         }
     }
 
-    /// Evicts idle buckets when there are too many. Counting them takes every lock, so it is done rarely.
+    /// Evicts idle buckets when there are too many buckets. They are counted only rarely, because counting locks every
+    /// shard of the map.
     fn bound(&self) -> Result<(), Status> {
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
         if !calls.is_multiple_of(COUNT_EVERY) || self.buckets.len() <= KEYS_MAX {
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_caller_does_not_use_up_anothers_calls() {
+    fn each_caller_has_its_own_rate_limit() {
         let limits = RateLimits::new(Rates { secret: Rate::new(1, 2), ..Rates::default() });
         let (a, b) = (Arc::from("a"), Arc::from("b"));
         let ask = |who| limits.check_principal(who, Action::ReadCredential);
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn joiners_are_counted_by_address() {
+    fn join_calls_are_rate_limited_per_address() {
         let limits = RateLimits::new(Rates { join: Rate::new(1, 1), ..Rates::default() });
         let address = IpAddr::from([10, 0, 0, 1]);
         assert!(limits.check_address(address).is_ok());

@@ -1,11 +1,11 @@
-//! Holds a call's permits until its response is sent, and disconnects a caller that does not read it.
+//! Holds a call's permits until the response is sent, and disconnects a caller that does not read the response.
 //!
 //! ```text
 //! admit  ─► handler ─► large? reserve its bytes  ─► HTTP/2 holds it ─► wire ─► both permits are released
 //!                             └ RESOURCE_EXHAUSTED         └ not sent in time: the connection is closed
 //! ```
-//! HTTP/2 buffers a whole response, however small the caller's window is. So the permits are tied to the bytes, not to
-//! the call.
+//! HTTP/2 buffers an entire response, however small the caller's flow-control window is. A response can therefore stay
+//! in memory after its call has finished. For that reason, the response's bytes hold the permits.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use tonic::Status;
 
 use super::concurrency::{CALL_PAUSE, refuse};
 
-/// A response up to this size is limited only by its call's permit. A response that may be large reserves this many
-/// bytes until its size is known.
+/// A response up to this size does not count against the byte limit. A call whose response may be large reserves this
+/// many bytes until the actual size is known.
 pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The bytes reserved for a large response, and the connection that carries it.
@@ -57,7 +57,7 @@ impl ResponseLimits {
         Body::new(CountedBody { body, answer: Some((self, call_permit)) })
     }
 
-    /// Wraps the bytes so that they hold the permits until the last of them is dropped.
+    /// Wraps the bytes so that the permits are released only when the last byte is dropped.
     fn carry(mut self, bytes: Bytes, call_permit: KeyedPermit<Arc<str>>) -> Result<Bytes, Status> {
         let size = match bytes.len() {
             small if small <= SMALL_BYTES_MAX => 0,
@@ -75,9 +75,9 @@ impl ResponseLimits {
     }
 }
 
-/// Closes a connection that reads a response too slowly or not at all. Each connection has one such task, which ends
-/// with the connection. There is no task per response, because spawning a task often costs more than sending a
-/// response.
+/// A task that closes a connection if the client reads a response too slowly or not at all. Each connection has one
+/// such task, which ends with the connection. There is no task per response, because spawning a task often costs more
+/// than sending a response.
 async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) {
     loop {
         tokio::time::sleep(timeout).await;

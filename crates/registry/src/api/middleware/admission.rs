@@ -32,32 +32,34 @@ use crate::api::status;
 use crate::policy::{self, Caller, Denied};
 use reeve_consensus::mutant::Mutant;
 
-/// A call without a deadline of its own ends after this.
+/// The timeout of a call whose caller set no deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// The longest deadline that is honoured.
+/// The maximum timeout of a call. A longer timeout from the caller is shortened to this.
 const DEADLINE_MAX: Duration = Duration::from_secs(30);
-/// The longest deadline for calls that wait on purpose.
+/// The default and maximum timeout of `WaitOperation`, which is meant to block.
 const WAIT_MAX: Duration = Duration::from_secs(65);
-/// How long an injected fault blocks a thread. A few such calls together exceed the Raft election timeout.
+/// How long each call blocks its thread under the injected fault `Mutant::HeavyCalls`. A few such calls together block
+/// the thread for longer than the Raft election timeout.
 const HEAVY: Duration = Duration::from_millis(50);
 /// The header that carries a status's error details.
 const DETAILS: &str = "grpc-status-details-bin";
-/// Needs no authentication: load balancers present no certificate.
+/// The path prefix of health checks. They need no authentication, because load balancers present no certificate.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// An admitted call. Handlers take it from the request, and reject a request without one.
+/// A call that the middleware has admitted. Handlers take this value from the request's extensions, and reject the
+/// request if it is missing.
 #[derive(Clone, Debug)]
 pub(crate) struct AdmittedCall {
     pub rpc: Rpc,
     pub caller: Caller,
     pub deadline: Instant,
-    /// Ties the audit record to the caller's trace; empty without one.
+    /// Links the audit record to the caller's trace. Empty if the caller sent no trace id.
     pub trace_id: String,
     /// The reason that the caller gave in a write's metadata. It goes into the audit record and is shown to approvers.
     pub reason: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
-    /// The encoded request of a change, to which an approval is bound.
+    /// The encoded request, if the call is a write. An approval is bound to the content of this request.
     pub message: Option<bytes::Bytes>,
 }
 
@@ -122,7 +124,8 @@ pub(crate) async fn admission_middleware(
     response
 }
 
-/// Writes the audit record of a refused call. A call that waits for approval already has one.
+/// Writes the audit record of a refused call. Skips a call that is waiting for approval, because that call already has
+/// an audit record.
 fn audit(ctx: &HandlerContext, rpc: Rpc, caller: &str, address: std::net::SocketAddr, headers: &HeaderMap) {
     let Some(status) = Status::from_header_map(headers) else {
         return;
@@ -178,7 +181,8 @@ fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, St
     Ok(request)
 }
 
-/// Serves health checks to any caller; reflection and unknown methods only to callers with a certificate.
+/// Handles a path that is not an `Rpc`. Any caller may make a health check. Reflection and unknown methods require a
+/// certificate.
 async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Peer>().map(Caller::of);
     let (kind, caller) = match caller {
@@ -253,8 +257,9 @@ async fn admit(
     Ok((call, permit))
 }
 
-/// Rejects anything but gRPC, to prevent CSRF. A cross-origin page can make a browser send a form or plain text with
-/// the user's certificate and no preflight. The gRPC content type needs a preflight, which this server does not grant.
+/// Rejects any request that is not gRPC, to prevent CSRF. A cross-origin page can make a browser send a form or plain
+/// text without a CORS preflight, and the browser then presents the user's certificate. A request with the gRPC
+/// content type needs a preflight, and this server grants no preflights.
 fn no_call(request: &Request) -> Option<StatusCode> {
     if request.method() != Method::POST {
         return Some(StatusCode::METHOD_NOT_ALLOWED);
@@ -302,7 +307,7 @@ fn timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// The trace of a W3C `traceparent`: `00-<32 hex digits>-…`.
+/// The trace id in a W3C `traceparent` header: `00-<32 hex digits>-…`.
 fn trace_id(headers: &HeaderMap) -> String {
     let parent = headers.get("traceparent").and_then(|value| value.to_str().ok());
     let trace = parent.and_then(|text| text.split('-').nth(1));
@@ -310,7 +315,7 @@ fn trace_id(headers: &HeaderMap) -> String {
     good.unwrap_or_default().to_owned()
 }
 
-/// Adds error details if the request could not be decoded. Errors from handlers already have them.
+/// Adds error details to the error for a request that could not be decoded. Errors from handlers already have details.
 fn with_error_details(response: Response) -> Response {
     let is_bare = code_of(response.headers()) != Code::Ok && !response.headers().contains_key(DETAILS);
     match Status::from_header_map(response.headers()) {
@@ -319,7 +324,8 @@ fn with_error_details(response: Response) -> Response {
     }
 }
 
-/// The status code in the response headers. An error has only headers; a stream that has begun counts as OK.
+/// The status code in the response headers. Only an immediate error has its status in the headers. Any other response
+/// counts as OK, even a stream that fails later.
 fn code_of(headers: &HeaderMap) -> Code {
     let status = headers.get("grpc-status").map(|value| Code::from_bytes(value.as_bytes()));
     status.unwrap_or(Code::Ok)

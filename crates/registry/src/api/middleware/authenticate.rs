@@ -1,4 +1,5 @@
-//! Identifies a caller by its API token or session, and ends its streams when that credential ends.
+//! Identifies a caller by its API token or session. Closes the caller's streams when that credential expires or is
+//! revoked.
 
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ use crate::controllers;
 use crate::policy::{self, Caller, Denied, SignIn};
 use reeve_consensus::ReadConsistency;
 
-/// An API token is this prefix, its name, '_' and its secret.
+/// The prefix of an API token, which has the form `rvt_<name>_<secret>`.
 pub(crate) const TOKEN_PREFIX: &str = "rvt_";
-/// Looking up an unknown secret needs a leader. If there is none, the node waits this long for an election. If there is
-/// a leader, the call's own deadline applies.
+/// When this node does not know a secret, it catches up with a linearizable read, which needs a leader. If there is no
+/// leader, the node waits this long for an election. Otherwise the call's own deadline applies.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -44,7 +45,8 @@ pub(super) async fn authenticate(
     }
     let mut found = identify(&ctx.state(), &call.caller, &credential);
     if found.is_none() && !has_ended(&ctx.state(), &call.caller, &credential) {
-        // Only failures count against the address, so guessing cannot lock out a valid credential.
+        // Only unknown credentials count against the address's rate limit. An attacker who guesses secrets therefore
+        // cannot lock out a valid caller at the same address.
         let address = network(call.caller.address.ip());
         ctx.counted(LimitClass::Join, ctx.rate_limits.check_address(address))?;
         // Catch up, because the credential may have just been created through another node.
@@ -112,8 +114,8 @@ fn check_not_idle(ctx: &HandlerContext, caller: &Caller) -> Result<(), Denied> {
     }
 }
 
-/// Runs a streaming call, and ends it when its token or session ends. Handlers check the credential only when they have
-/// something to send, and an expiry causes no event.
+/// Runs a streaming call, and closes the stream when the caller's token or session is no longer valid. The handler
+/// would not notice an expiry by itself, because it checks the credential only when it has something to send.
 pub(super) async fn while_valid(
     ctx: &HandlerContext,
     caller: Caller,

@@ -13,8 +13,10 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::api::status;
 
-/// Whether the call waits for events, and so must be ended at shutdown. Other calls run to completion. An audit log
-/// tail can be either kind, so it checks for shutdown itself.
+/// Whether the call waits for events, and so must be ended at shutdown. Other calls run to completion.
+///
+/// `AuditTailRecords` is not listed, because it waits for events only if `follow` is set. Its handler checks for
+/// shutdown itself.
 pub(crate) fn is_open_ended(rpc: Rpc) -> bool {
     matches!(
         rpc,
@@ -49,7 +51,7 @@ impl http_body::Body for DrainingBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // Send frames that are ready first.
+        // If a frame is ready, send it before checking for shutdown.
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }

@@ -1,4 +1,5 @@
-//! Forwards calls that only the leader can execute, unchanged, from whichever node received them.
+//! Forwards calls to the leader. Some calls can run only on the leader, so the node that receives such a call passes
+//! it on unchanged.
 //!
 //! ```text
 //! caller ─► this node: authorize ─► ForwardedCall ─► the leader: same handler, same checks ─► response ─► caller
@@ -38,15 +39,17 @@ use crate::node::context::NodeContext;
 use crate::node::peer_rpc::{ForwardedCall, ForwardedCallHandler, LeaderRequest, LeaderResponse, ask_leader};
 use crate::policy;
 
-/// The longest timeout of a forwarded call. The forwarding node retries after it.
+/// The longest timeout of a forwarded call. When the timeout expires, the forwarding node retries.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The pause between attempts while there is no leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl HandlerContext {
-    /// Runs a call on the leader, and retries after leader changes until the deadline, so the call may run twice. After
-    /// a leader change, `is_done` is called with the new leader's id. It returns true if the call asked for that
-    /// change, and the call then succeeds without a retry.
+    /// Runs a call on the leader. If the leader changes or does not respond, retries until the deadline. The call may
+    /// therefore run twice.
+    ///
+    /// After a leader change, `is_done` is called with the new leader's id. `is_done` must return true if this call
+    /// requested that leader change. The call then succeeds without a retry.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -119,7 +122,7 @@ impl HandlerContext {
         })
     }
 
-    /// The error for a known leader that did not respond to this node in time.
+    /// The error to return when this node knows the leader, but the leader did not respond in time.
     fn silent(&self, leader: u64) -> Status {
         let state = self.state();
         let Some(known) = state.nodes.get(&NodeId(leader)) else {
@@ -149,7 +152,8 @@ impl ForwardedCallExecutor {
 
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
-    /// Trusts the forwarding node for the caller's identity, as for a proposal, and checks everything else here.
+    /// Executes a forwarded call. The leader trusts the caller's identity that the forwarding node reports, as it does
+    /// for a forwarded proposal. The leader checks everything else itself.
     async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;
@@ -268,7 +272,8 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
     }
 }
 
-/// Rejects unknown fields, since the forwarding node may run a later release, and decodes the request.
+/// Decodes the request, and rejects unknown fields. The forwarding node may run a later release, and so may have
+/// accepted a field that this node does not know.
 fn read<Q: Message + Default>(rpc: Rpc, forwarded: &ForwardedCall) -> Result<Q, Status> {
     unknown_fields::check(rpc, &forwarded.message)?;
     decode(forwarded)
@@ -278,7 +283,7 @@ fn decode<Q: Message + Default>(forwarded: &ForwardedCall) -> Result<Q, Status> 
     Q::decode(forwarded.message.as_slice()).map_err(|error| error::field("message", error))
 }
 
-/// Builds a request as a handler receives it from the middleware.
+/// Builds a request in the form that the middleware would pass to a handler.
 pub(crate) fn request<Q>(call: AdmittedCall, wire: Q) -> Request<Q> {
     let mut request = Request::new(wire);
     request.extensions_mut().insert(call);

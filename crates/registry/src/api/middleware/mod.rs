@@ -1,4 +1,4 @@
-//! What runs around a handler: admission, request checks, forwarding to the leader and draining.
+//! The middleware around each handler: admission, request checks, forwarding to the leader and draining.
 
 pub(super) mod admission;
 pub(super) mod authenticate;

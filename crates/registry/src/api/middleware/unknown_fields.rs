@@ -3,8 +3,10 @@
 //! ```text
 //! call ─► a write? ─► its body ─► every field known? ─► handler        other calls skip this check
 //! ```
-//! Unknown fields are ignored in reads, and in the reports that programs such as agents send, because those must work
-//! across releases. Ignoring a field changes the meaning of a write: a dry run could be executed for real.
+//! Ignoring a field could change the meaning of a write. For example, a dry run could be executed for real.
+//!
+//! Reads, and reports from programs such as agents, must work across releases. Unknown fields in these calls are
+//! ignored.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,7 @@ use crate::api::request::descriptors;
 /// prost's recursion limit. The decoder rejects messages that are nested deeper.
 const DEPTH_MAX: usize = 100;
 /// If a request has this field, its nested messages are not checked. They may hold fields that the client read from a
-/// newer node. Those are harmless, because only the fields in the mask are applied.
+/// newer node. These unknown fields are harmless, because only the fields in the mask are applied.
 const MASK: &str = "update_mask";
 
 /// Buffers a write request, and returns it if this node knows all its fields.
@@ -48,8 +50,8 @@ pub(crate) fn check(rpc: Rpc, message: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// The path and number of the first unknown field, such as `turn.77` or `claims[2].77`. `None` also for malformed
-/// bytes; the decoder rejects those.
+/// The path and number of the first unknown field, such as `turn.77` or `claims[2].77`. Returns `None` if all fields
+/// are known. Also returns `None` for a malformed message, which the decoder rejects later.
 fn first_unknown(rpc: Rpc, message: &[u8]) -> Option<String> {
     search(descriptors::request(rpc), message, DEPTH_MAX).unwrap_or_default()
 }
@@ -91,7 +93,8 @@ fn search(
     Ok(None)
 }
 
-/// The message in a body. `None` if it is compressed or incomplete; the decoder rejects those.
+/// Extracts the message from a gRPC body. Returns `None` for a compressed or incomplete message, which the decoder
+/// rejects later.
 fn message(body: &[u8]) -> Option<&[u8]> {
     let (head, rest) = body.split_first_chunk::<5>()?;
     let [0, length @ ..] = *head else {

@@ -9,7 +9,7 @@ use reeve_proto::Rpc;
 static REQUESTS: LazyLock<HashMap<Rpc, MessageDescriptor>> =
     LazyLock::new(|| decode().expect("the build script generates `Rpc` from the same descriptors"));
 
-/// Decodes the descriptors, so that the first write request does not wait for that.
+/// Decodes the descriptors in advance, so that the first write request is not delayed.
 pub(crate) fn load() {
     LazyLock::force(&REQUESTS);
 }

@@ -1,4 +1,5 @@
-//! Reduces a request to the fields that an approval is bound to, and that the approver reads.
+//! Extracts the fields of a request that matter for an approval. The approval is bound to a hash of these fields, and
+//! the approver reads them.
 
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use reeve_domain::digest::{self, Hash};
@@ -25,7 +26,7 @@ const SHOWN_BYTES_MAX: usize = 8 << 10;
 /// A request's content.
 pub(crate) struct Fields {
     pub hash: Hash,
-    /// As JSON, without secrets.
+    /// The request as the approver sees it: JSON, with secrets masked.
     pub shown: String,
     pub reason: String,
 }
@@ -43,7 +44,7 @@ impl Fields {
     }
 }
 
-/// `None` if the message cannot be written as JSON.
+/// Extracts the fields of an encoded request. Returns `None` if the request cannot be converted to JSON.
 pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     let input = super::descriptors::request(rpc).clone();
     let options = SerializeOptions::new().use_proto_field_name(true);
@@ -57,13 +58,13 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
         let secrets = fields.iter_mut().filter(|(name, _)| SECRETS.contains(&name.as_str()));
         secrets.for_each(|(_, secret)| *secret = "***".into());
     });
-    // The approver must see where the rows go, and not the sink's credentials.
+    // The approver must see where the rows are sent, but must not see the credentials in the sink's URL.
     if let Some(url) = value.get_mut("sink_url") {
         let sink = super::sink::parse(url.as_str().unwrap_or_default());
         *url = sink.map_or_else(|_| "***".to_owned(), |sink| sink.shown).into();
     }
     let mut shown = value.to_string();
-    // Never truncate a policy: it has its own size limit, and its approver must read all of it.
+    // Never truncate a policy, because the approver must read all of it. A policy has its own size limit.
     if shown.len() > SHOWN_BYTES_MAX && rpc != Rpc::PolicyApplyPolicy {
         let end = (0..=SHOWN_BYTES_MAX).rev().find(|at| shown.is_char_boundary(*at)).unwrap_or(0);
         shown = format!("{} ... ({} more bytes are not shown)", &shown[..end], shown.len() - end);
@@ -72,7 +73,7 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
     Some(Fields { hash, shown, reason })
 }
 
-/// Edits the fields of every message in a value.
+/// Calls `edit` on the fields of every message in a JSON value, including nested messages.
 fn visit(value: &mut Value, edit: &dyn Fn(&mut serde_json::Map<String, Value>)) {
     match value {
         Value::Object(fields) => {

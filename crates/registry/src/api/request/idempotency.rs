@@ -6,12 +6,14 @@ use reeve_domain::{RequestId, Stamp, digest};
 use reeve_proto::{CanonicalRequest, Rpc};
 use uuid::Uuid;
 
-/// The maximum age of an id with a timestamp. It is an hour less than the day for which responses are kept, because a
-/// caller's clock may be an hour off.
+/// The maximum age of a request id that contains a timestamp. Responses are kept for a day. The limit is one hour
+/// less, because a caller's clock may be an hour off.
 const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 
-/// The key under which the response is stored; every write needs one. An id whose timestamp is too old is rejected: the
-/// request may have been executed and forgotten, and must not run again.
+/// Builds the key under which a write's response is stored. Every write needs a key.
+///
+/// A request id with too old a timestamp is rejected. The request may have run already, and its stored response may
+/// have expired. Accepting the id could then run the request twice.
 pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Result<Key, BadField> {
     let id = RequestId::parse(request.request_id()).map_err(|error| BadField::new("request_id", error))?;
     if made(&id).is_some_and(|made| now.millis_since(made) > AGE_MAX_MS) {
@@ -69,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn another_rpc_under_the_same_id_is_another_request() {
+    fn different_rpcs_with_the_same_request_id_have_different_hashes() {
         let suspend =
             v1::SuspendTenantRequest { request_id: "r1".into(), tenant: "t".into(), ..Default::default() };
         let resume =
@@ -122,9 +124,9 @@ mod tests {
         for old in [made(AGE_MAX_MS + 1), made(NOW.0)] {
             let refused = check_id(old.to_string()).unwrap_err();
             assert_eq!(refused.field, "request_id");
-            assert!(check_id(old.simple().to_string().to_uppercase()).is_err(), "in any UUID spelling");
+            assert!(check_id(old.simple().to_string().to_uppercase()).is_err(), "refused in any UUID format");
         }
-        // Ids slightly ahead of this clock, and ids without a timestamp, are accepted.
+        // An id is accepted if its timestamp is slightly in the future, or if it has no timestamp.
         let ahead = uuid::Timestamp::from_unix(uuid::NoContext, NOW.0 / 1_000 + 3_600, 0);
         assert!(check_id(Uuid::new_v7(ahead).to_string()).is_ok());
         assert!(check_id(Uuid::new_v4().to_string()).is_ok());

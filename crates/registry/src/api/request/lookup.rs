@@ -1,4 +1,4 @@
-//! Looks up the tenant that a request names. One that the caller may not see is reported as not found.
+//! Looks up the tenant that a request names. A tenant that the caller may not see is reported as not found.
 
 use std::sync::Arc;
 
@@ -36,8 +36,8 @@ pub(crate) fn tenant<'a>(
     seen.ok_or_else(|| status::no_tenant(text))
 }
 
-/// The tenant that a write targets, and the permit for it. A repeated request gets its original response, even if the
-/// tenant was deleted since.
+/// Returns the id of the tenant that a write targets, and the permit for the write. A retry succeeds here even if the
+/// tenant was deleted after the first attempt, so that the retry can get the original response.
 pub(crate) async fn permit_for(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -56,7 +56,7 @@ pub(crate) async fn permit_for(
     Ok((id, permit))
 }
 
-/// The tenant of the operation that an earlier attempt of this request started.
+/// If an earlier attempt of this request started an operation, returns that operation's tenant.
 fn answered(state: &State, call: &AdmittedCall, key: &Key) -> Option<TenantId> {
     let known = state.requests.recall(call.caller.id(), key)?.ok()?;
     match known.outcome.as_ref().ok()? {

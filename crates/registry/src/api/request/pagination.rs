@@ -1,7 +1,8 @@
-//! Splits a listing into pages, and encodes the opaque token that continues it.
+//! Splits a listing into pages, and encodes the opaque token that requests the next page.
 //!
-//! A token holds the last key shown, and a checksum of that key and the query, so the token is refused with any other
-//! query. A token grants no access: each page lists only what its caller may see.
+//! A token holds the last key of the previous page. It also holds a checksum of that key and the query, so the token
+//! is refused with any other query. A token grants no access: each page lists only the entries that the caller may
+//! see.
 
 use std::ops::Bound;
 
@@ -41,7 +42,7 @@ impl Page {
         Ok(Page { size, after, query })
     }
 
-    /// The token of the page after this key.
+    /// The token for the page that starts after `key`.
     pub(crate) fn token(&self, key: &str) -> String {
         seal(key, &self.query)
     }

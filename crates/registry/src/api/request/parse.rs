@@ -43,7 +43,7 @@ pub(crate) fn tenant_id(text: &str) -> Result<TenantId, BadField> {
     TenantId::parse(text).map_err(|error| BadField::new("tenant_id", error))
 }
 
-/// A caller's network; empty is the default one.
+/// Parses the name of the caller's network. An empty name means the default network.
 pub(crate) fn network(text: String) -> Result<String, BadField> {
     if !visible(&text, NETWORK_BYTES_MAX) {
         return Err(BadField::new(
@@ -70,7 +70,7 @@ pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
         "" => Ok(None),
         "a" => Ok(Some(Slot::A)),
         "b" => Ok(Some(Slot::B)),
-        _ => Err(BadField::new("slot", "must be \"a\", \"b\" or empty for the active one")),
+        _ => Err(BadField::new("slot", "must be \"a\", \"b\" or empty for the active login")),
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn reason(text: String) -> Result<String, BadField> {
     Ok(text)
 }
 
-/// A duration within bounds, or the default if it is not set.
+/// Parses a duration and caps it at `max`. Returns `default` if the field is not set.
 pub(crate) fn length(
     field: &str,
     wire: Option<&prost_types::Duration>,
@@ -126,7 +126,7 @@ pub(crate) fn display_name(text: &str) -> Result<String, BadField> {
     Ok(text.to_owned())
 }
 
-/// The tenant's etag when the caller read it. Empty matches any.
+/// Validates the etag that the tenant had when the caller read it. An empty etag matches any version of the tenant.
 pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     match visible(&text, ETAG_BYTES_MAX) {
         true => Ok(text),
@@ -134,7 +134,8 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     }
 }
 
-/// An action that is irreversible or affects many tenants must repeat its target in `confirm`.
+/// Checks that the request's `confirm` field repeats the target of the action. This is required for actions that are
+/// irreversible or affect many tenants.
 pub(crate) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Status> {
     match given == wanted {
         true => Ok(()),
@@ -151,7 +152,8 @@ pub(crate) fn principal(field: &str, text: &str) -> Result<SpiffeId, BadField> {
     read.map_err(|error| BadField::new(field, format!("must be spiffe://<cluster>/<kind>/<name>: {error}")))
 }
 
-/// Identifies the calling process. If empty, all of the caller's processes count as one.
+/// Validates `instance`, which identifies the calling process. If it is empty, all of the caller's processes count as
+/// one process.
 pub(crate) fn instance(text: String) -> Result<String, BadField> {
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     match text.len() <= INSTANCE_BYTES_MAX && text.bytes().all(is_plain) {
@@ -169,7 +171,7 @@ pub(crate) fn note(text: String) -> Result<String, BadField> {
     Ok(text)
 }
 
-/// Validates a short text that a program reports about itself, for the log.
+/// Validates a short text that a program reports about itself, such as its version. The text is written to the log.
 pub(crate) fn short_text(field: &str, text: &str) -> Result<(), BadField> {
     match visible(text, SHORT_TEXT_BYTES_MAX) {
         true => Ok(()),

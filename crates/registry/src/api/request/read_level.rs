@@ -15,7 +15,7 @@ pub(crate) use reeve_consensus::ReadConsistency;
 
 /// The default staleness bound for reads that are also served without a quorum.
 pub(crate) const BOUND_DEFAULT: Duration = Duration::from_secs(10);
-/// How long a node without contact with a quorum still serves bounded reads, marked as stale.
+/// How long a node keeps serving bounded reads after it loses contact with a quorum. The responses are marked as stale.
 const STALE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The largest useful staleness bound.
@@ -42,8 +42,8 @@ pub(crate) fn level(
     })
 }
 
-/// Refuses a stale read after `STALE_MAX`, or if this node never reached a quorum. Reads at level `Stale` or `AtLeast`
-/// are still served, marked as stale.
+/// Refuses a stale read if this node last reached a quorum more than `STALE_MAX` ago, or has never reached one. Reads
+/// at level `Stale` or `AtLeast` are exempt: they are served, and marked as stale.
 pub(crate) fn check_staleness(reading: &StateRead, level: ReadConsistency) -> Result<(), Status> {
     let within = reading.staleness.is_some_and(|staleness| staleness <= STALE_MAX);
     let takes_any = matches!(level, ReadConsistency::Stale | ReadConsistency::AtLeast(_));

@@ -1,5 +1,5 @@
-//! Parses a sink's URL and credentials, and separates what may be shown from what may be secret. Errors never quote
-//! the URL or the credentials.
+//! Parses a sink's URL and credentials, and separates the parts that are safe to show from the parts that may be
+//! secret. Errors never quote the URL or the credentials.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// A valid sink. It has no `Debug`, since `whole` may hold credentials.
 pub(crate) struct SinkUrl {
     pub whole: String,
-    /// The URL without its user, password, query and HTTP path. Services put tokens in all of these.
+    /// The URL without its user, password, query and HTTP path, because any of these parts may contain a secret token.
     pub shown: String,
     /// The host of the first server.
     pub host: String,
@@ -55,7 +55,7 @@ pub(crate) fn parse(text: &str) -> Result<SinkUrl, BadField> {
     })
 }
 
-/// Validates and normalises credentials, and refuses those that this URL would not use.
+/// Validates and normalises credentials. Refuses a credential that cannot be used with this URL.
 pub(crate) fn credentials(
     field: &str,
     wire: &v1::SinkCredentials,
@@ -64,7 +64,7 @@ pub(crate) fn credentials(
     let given = normalise(field, wire)?;
     // `parse` allows no @ in a path, so an @ means that the URL has a user.
     let (is_plain, has_user) = (url.whole.starts_with("http://"), url.whole.contains('@'));
-    let twice = "the URL has a user already; give only one of the two";
+    let twice = "the URL has a user already; give either the user in the URL or this credential";
     let conflicts = [
         ("ca_pem", &given.ca_pem, is_plain, "needs an https URL"),
         ("client_cert_pem", &given.client_cert_pem, is_plain, "needs an https URL"),
@@ -86,7 +86,7 @@ pub(crate) fn credentials(
     Ok(given)
 }
 
-/// Validates credentials, and strips any other text from their files.
+/// Validates credentials. If a credential's file also contains other text, removes that text.
 pub(crate) fn normalise(field: &str, wire: &v1::SinkCredentials) -> Result<v1::SinkCredentials, BadField> {
     let path = |name: &str| format!("{field}.{name}");
     let (cert, key) = (path("client_cert_pem"), path("client_key_pem"));
@@ -153,7 +153,7 @@ fn nats_credentials(text: &str) -> Result<String, String> {
         serde_json::from_slice::<serde_json::Value>(&claims).ok()
     };
     let jwt = word("eyJ").and_then(|jwt| Some((jwt, claims(jwt)?)));
-    let (jwt, claims) = jwt.ok_or("it contains no user JWT; `nsc generate creds` writes such a file")?;
+    let (jwt, claims) = jwt.ok_or("it contains no user JWT; create the file with `nsc generate creds`")?;
     let seed = word("SU").and_then(|seed| Some((seed, nkeys::KeyPair::from_seed(seed).ok()?)));
     let (seed, key) = seed.ok_or("it contains no valid NKey seed of a user")?;
     if claims["sub"] != key.public_key() {
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_may_be_secret_is_shown() {
+    fn secrets_in_a_url_are_never_shown() {
         for (url, shown) in [
             ("https://billing.example/s3cr3t", "https://billing.example"),
             ("http://u:s3cr3t@[::1]:81/s3cr3t?key=s3cr3t", "http://[::1]:81"),

@@ -102,7 +102,7 @@ impl AccessService for AccessHandler {
         parse::csr("csr_pem", &wire.csr_pem)?;
         policy::authorize_role(&self.ctx.state(), &call.caller, call.action())?;
         if call.caller.is_temporary() {
-            let why = "a session or an API token cannot be renewed; sign in again when it ends";
+            let why = "a session or an API token cannot be renewed; sign in again when it expires";
             return Err(error::status(error::Reason::PermissionDenied, why, &[]));
         }
         if !matches!(call.caller.spiffe().map(|id| id.kind()), Some(Kind::Service(_) | Kind::Person(_))) {
@@ -246,8 +246,8 @@ fn order(
     })
 }
 
-/// Refuses a standby's token that could not be redeemed in the current State. The check is repeated when the token is
-/// redeemed.
+/// Refuses to create an agent's token if the agent could not join its group in the current State. The check is
+/// repeated when the token is redeemed.
 fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
     let name = order.group.as_ref().unwrap_or(&order.name);
     if order.role == Role::Agent {
@@ -262,7 +262,8 @@ fn check_new_member(state: &State, order: &MintToken) -> Result<(), Refusal> {
     }
 }
 
-/// The registry numbers nodes; every other principal needs a name.
+/// Parses the new principal's name. A node must have no name, because the registry assigns it a number. Every other
+/// principal needs a name.
 fn name(role: Role, text: &str) -> Result<Name, BadField> {
     match (role, text) {
         (Role::Node, "") => parse::name("name", "node"),
@@ -275,7 +276,7 @@ fn name(role: Role, text: &str) -> Result<Name, BadField> {
 
 fn bounded(tenants: BTreeSet<TenantId>) -> Result<BTreeSet<TenantId>, BadField> {
     if tenants.len() > SCOPE_MAX {
-        return Err(BadField::new("tenants", format!("at most {SCOPE_MAX} are allowed")));
+        return Err(BadField::new("tenants", format!("at most {SCOPE_MAX} tenants are allowed")));
     }
     Ok(tenants)
 }

@@ -27,7 +27,7 @@ use crate::policy::{self, Intent, RoleGrant, names, rules};
 
 const GROUPS_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
-/// An admin who may do any of these without approval can bypass every approval.
+/// If an admin can take any of these actions without approval, that admin can bypass every approval.
 const WAYS_AROUND: [&str; 6] = [
     rules::POLICY_APPLY,
     rules::POLICY_REMOVE,
@@ -105,7 +105,8 @@ impl PolicyService for PolicyHandler {
         request: Request<v1::GetPolicyDecisionRequest>,
     ) -> Result<Response<v1::GetPolicyDecisionResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
-        let unknown = || BadField::new("action", "is not an action; `reeve policy ls --schema` lists them");
+        let unknown =
+            || BadField::new("action", "is not an action; `reeve policy ls --schema` lists the actions");
         let permission = rules::permission_of(&wire.action).ok_or_else(unknown)?;
         let view = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let state: &State = &view;
@@ -156,7 +157,7 @@ impl PolicyService for PolicyHandler {
                     (Decision::Allowed, ..) if may_request => (
                         Decision::ApprovalRequired,
                         policy::ACCESS_REQUEST.to_owned(),
-                        "the role must ask an admin for it".to_owned(),
+                        "the role needs an admin's approval for this action".to_owned(),
                     ),
                     decided => decided,
                 }
@@ -213,7 +214,8 @@ impl PolicyService for PolicyHandler {
     }
 }
 
-/// People read policies in terminals, so control characters must not hide a part of one.
+/// Checks a policy's size, and refuses control characters. In a terminal, they could hide part of the policy from a
+/// reader.
 fn check_text(text: &str) -> Result<(), BadField> {
     if text.len() > TEXT_BYTES_MAX {
         let why = format!("has {} bytes; at most {TEXT_BYTES_MAX} are allowed", text.len());
@@ -225,7 +227,7 @@ fn check_text(text: &str) -> Result<(), BadField> {
     }
 }
 
-/// Validates a policy, refuses one that would lock its author out, and returns warnings.
+/// Validates a policy, and returns warnings. Refuses the policy if it would lock out its author.
 fn review(
     state: &State,
     name: &Name,
@@ -269,17 +271,17 @@ fn find_principal<'a>(state: &'a State, text: &str) -> Result<&'a Principal, Sta
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (Some(one), Some(other)) => {
-            let why = format!("could be {} or {}; give the whole id", one.id, other.id);
+            let why = format!("could be {} or {}; give the full id", one.id, other.id);
             Err(BadField::new("principal", why).into())
         }
         (None, _) => Err(convert::refusal(&Refusal::PrincipalNotFound(text.to_owned()))),
     }
 }
 
-/// Overrides the subject's attributes with the hypothetical ones in the request.
+/// Overrides the subject's attributes with the hypothetical values in the request.
 fn assume(subject: &mut Subject, wire: &v1::GetPolicyDecisionRequest) -> Result<(), BadField> {
     if wire.groups.len() > GROUPS_MAX {
-        return Err(BadField::new("groups", format!("must name at most {GROUPS_MAX}")));
+        return Err(BadField::new("groups", format!("must name at most {GROUPS_MAX} groups")));
     }
     for (at, group) in wire.groups.iter().enumerate() {
         convert::line(&format!("groups[{at}]"), group, NAME_BYTES_MAX)?;
@@ -299,7 +301,8 @@ fn assume(subject: &mut Subject, wire: &v1::GetPolicyDecisionRequest) -> Result<
     Ok(())
 }
 
-/// The decision, the policy and the explanation for an action that the role allows.
+/// Evaluates the policies for an action that the role allows. Returns the decision, the name of the deciding policy
+/// and an explanation.
 fn explain(
     state: &State,
     principal: &Principal,
@@ -321,7 +324,7 @@ fn explain(
     match scope.decide(action, resource) {
         Verdict::Allowed => allowed("the role allows it, and no policy forbids it"),
         _ if rules::is_safeguarded(state, &principal.id, action) => {
-            allowed("no policy can forbid it to the last admin")
+            allowed("no policy can deny this action to the last admin")
         }
         Verdict::NeedsApproval(policy) if rules::permission_of(action).is_some_and(policy::is_change) => {
             let why = format!("policy {policy} asks for a second person's approval");
@@ -333,8 +336,8 @@ fn explain(
     }
 }
 
-/// Whether the caller may see an approval. Operators do not see the requests that only admins can make, such as one
-/// that contains a policy.
+/// Whether the caller may see an approval. Operators do not see the requests that only admins can make, such as a
+/// request to apply a policy.
 fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
     let (principal, request) = (grant.principal(), &approval.request);
     let is_readable = [request.permission, Action::ReadAccess]

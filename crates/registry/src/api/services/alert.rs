@@ -134,7 +134,8 @@ fn shown(
     let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
         return Some(shown);
     };
-    // A failed restore may name a tenant that was deleted from the group.
+    // The check below looks at the group's current tenants. That is not enough for a failed restore, whose alert may
+    // name a tenant that was deleted from the group.
     let is_local = alert.kind != Kind::RestoreFailed;
     if let Some(group) = names.group.as_ref().filter(|_| is_local) {
         let placed = state.placed.get(group).into_iter().flatten();
@@ -142,7 +143,8 @@ fn shown(
         if hidden > 0 && hidden == state.databases_in(group) {
             return None;
         }
-        // The tenant may have left the group since the alert was last evaluated.
+        // Also check the tenants that the alert names. A hidden tenant may have left the group since the alert was
+        // last evaluated.
         let names_hidden = names.all.iter().any(|tenant| grant.hiding(&tenant.id).is_some());
         if hidden == 0 && !names_hidden && alert.is_open() {
             return Some(shown);
@@ -155,7 +157,8 @@ fn shown(
     shown.count = 0;
     let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
-    // A note or the name of a token may name a tenant too.
+    // Hide another principal's acknowledgement. Its note may name a tenant, and so may the principal's name if the
+    // principal is an API token.
     let acknowledgement = shown.acknowledgement.as_mut();
     if let Some(theirs) = acknowledgement.filter(|one| one.principal != **call.caller.id()) {
         theirs.principal = "(not shown)".to_owned();
@@ -164,8 +167,8 @@ fn shown(
     Some(shown)
 }
 
-/// Whether the alert may affect the tenant. That is so if the alert lists the tenant. It is also so if the alert is
-/// about the tenant's group or channel, and its list of tenants is incomplete.
+/// Whether the alert may affect the tenant. True if the alert lists the tenant. Also true if the alert is about the
+/// tenant's group or channel and does not list all affected tenants.
 fn may_affect(state: &State, alert: &Alert, shown: &v1::Alert, tenant: &Tenant) -> bool {
     let is_nearby = match alert.subject_type() {
         Subject::Channel => alert.subject == tenant.schema.channel.as_str(),

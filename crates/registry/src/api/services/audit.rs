@@ -23,11 +23,11 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::status;
 use crate::policy::{self, Denied, RoleGrant};
 
-/// Records read at once.
+/// The number of records to read from the archive at once.
 const CHUNK: usize = 256;
 /// The most records queued for sending.
 const QUEUE_MAX: usize = 64;
-/// How often a following stream polls when no event wakes it.
+/// How often a stream with `follow` set polls for new records if no event wakes it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FLEET: &str = "fleet";
 /// The shard name that selects all shards.
@@ -38,7 +38,7 @@ pub(crate) struct AuditHandler {
     pub ctx: HandlerContext,
 }
 
-/// The position and remaining count of one stream.
+/// The position of one stream, and how many more records it may send.
 struct TailCursor {
     shard: String,
     /// The next sequence number in the shard, or the next revision if all shards are read.
@@ -141,7 +141,7 @@ impl TailCursor {
     /// The position of the first of the newest `count` records.
     fn start_of_newest(&self, state: &State, count: u64) -> u64 {
         let mut start = self.head(state).saturating_sub(count) + 1;
-        // Each revision has one record, except those that a restore skipped.
+        // Each revision has one record. A restore skips a range of revisions, and that range has no records.
         for skipped in state.leaps.iter().rev().filter(|_| self.shard == ALL) {
             if start <= skipped.to.0 {
                 start = start.saturating_sub(skipped.to.0 - skipped.from.0 + 1);
@@ -160,7 +160,8 @@ impl AuditHandler {
             let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
             check_shard(&grant, &tail.shard, &tail.shard)?;
             let head = tail.head(&reading.state);
-            // Stop at State's head, so that a record is never shown before its change.
+            // Stop at the last record that this State includes, so that the caller never sees a record before the
+            // change that it describes.
             while tail.next <= head && tail.left > 0 {
                 let wanted = CHUNK.min(usize::try_from(head - tail.next + 1).unwrap_or(CHUNK));
                 let found = self.records(&tail.shard, tail.next, wanted).await?;
@@ -175,7 +176,8 @@ impl AuditHandler {
                     // A slow reader may lose its rights during the stream.
                     let newest = self.ctx.state();
                     let current = policy::authorize_role(&newest, &call.caller, call.action())?;
-                    // Checking the fleet's shard scans all tenants once per grant, so reuse the earlier grant.
+                    // Checking whether the fleet's shard is hidden scans all tenants, and the grant caches the
+                    // result. So reuse the earlier grant if the policies have not changed.
                     let is_same = record.shard == FLEET && newest.policy_rev == reading.state.policy_rev;
                     if hiding(if is_same { &grant } else { &current }, &record.shard).is_some() {
                         tail.next = position + 1;
@@ -204,7 +206,7 @@ impl AuditHandler {
         }
     }
 
-    /// Records from a position on, each with its position.
+    /// Reads up to `limit` records, starting at position `from`. Returns each record with its position.
     async fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<(u64, Record)>, Status> {
         let (archive, shard) = (self.ctx.node.archive.clone(), shard.to_owned());
         let read = move || {
@@ -220,8 +222,8 @@ impl AuditHandler {
         self.ctx.archived(read).await
     }
 
-    /// The tenant that has this slug, or else the last deleted one that had it. A deleted tenant's slug is found only
-    /// in the first record of the tenant's shard.
+    /// Finds the tenant with this slug. If no current tenant has the slug, finds the most recently deleted tenant that
+    /// had it. A deleted tenant's slug is read from the first record of the tenant's shard.
     async fn tenant_by_slug(&self, state: &State, slug: &str) -> Result<TenantId, Status> {
         if let Ok(tenant) = state.find_tenant(slug) {
             return Ok(tenant.id.clone());
@@ -247,7 +249,8 @@ impl AuditHandler {
     }
 }
 
-/// The policy that hides a shard. The fleet's records can name any tenant, so hiding any tenant also hides that shard.
+/// The policy that hides a shard from the caller. Records in the fleet's shard can name any tenant, so a policy that
+/// hides any tenant also hides the fleet's shard.
 fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
     let policies = grant.visibility()?;
     match TenantId::parse(shard) {
@@ -256,7 +259,8 @@ fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
     }
 }
 
-/// Refuses a hidden shard, which the caller named as `text`. A stream of all shards omits the hidden ones.
+/// Refuses a shard that is hidden from the caller. `text` is the name that the caller used for the shard. A request
+/// for all shards is not refused; its stream omits the hidden shards.
 fn check_shard(grant: &RoleGrant<'_>, shard: &str, text: &str) -> Result<(), Status> {
     match (shard != ALL).then(|| hiding(grant, shard)).flatten() {
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! Searches both audit logs, and receives members' audit records.
+//! Searches the registry's audit log and PostgreSQL's audit log. Also receives PostgreSQL's audit records from the
+//! agents.
 
 use std::time::Duration;
 
@@ -30,11 +31,11 @@ use crate::policy::{self, RoleGrant};
 use crate::sign_in::names;
 
 const FILTER_BYTES_MAX: usize = 500;
-/// Appended to a page token while the name searched for has matched no principal and no record.
+/// A suffix of the page token. It means that the `person` filter has so far matched no principal and no record.
 const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
-/// The longest search of the audit store. Clients wait ten seconds in total. The search also ends `MARGIN` before the
-/// call's deadline, to leave time for the registry's own records.
+/// The time limit for searching the audit store. Clients wait ten seconds for the entire call. The search also stops
+/// `MARGIN` before the call's deadline, to leave time for searching the registry's own records.
 const STORE_TIME: Duration = Duration::from_secs(6);
 const MARGIN: Duration = Duration::from_millis(1_500);
 
@@ -59,7 +60,8 @@ pub(crate) async fn sync(
         return ctx.at_leader_once(call, &wire).await;
     }
     if !wire.segments.is_empty() {
-        // Confirm leadership and catch up: a deposed leader must not write, and a new one must know every tenant.
+        // Confirm leadership, because a deposed leader must not write. The read also catches up, because a new leader
+        // must know every tenant.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let removed = || convert::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
         state.group_of_agent(&member).ok_or_else(removed)?;
@@ -68,8 +70,10 @@ pub(crate) async fn sync(
     Ok(v1::SyncAuditLogResponse { stored_sequence: stored.map_err(|why| BadField::new("segments", why))? })
 }
 
-/// Searches on the node that received the call. A call forwarded to the leader returns only the records in the leader's
-/// memory that are not in the audit store yet.
+/// Searches the audit logs on the node that received the call.
+///
+/// The leader holds PostgreSQL's newest records in memory until they are in the audit store. A follower gets these
+/// records by forwarding the call to the leader. A forwarded call returns only these records.
 pub(crate) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -166,8 +170,8 @@ fn parse(wire: &v1::ListAuditEventsRequest) -> Result<(Page, Hits), BadField> {
     let mut before = start_of(until);
     if let Some(after) = &page.after {
         // Take the time range from the token, so that an age such as "2h" means the same as on the first page.
-        (since, before) =
-            read_token(after).ok_or_else(|| BadField::new("page_token", "is not a token of a search"))?;
+        (since, before) = read_token(after)
+            .ok_or_else(|| BadField::new("page_token", "is not the page token of an audit search"))?;
     }
     let filter = Filter::new(&wire.person, &wire.action, &wire.text);
     let hits = Hits::new(filter, since, before, page.size);
@@ -188,8 +192,8 @@ fn read_token(text: &str) -> Option<(Stamp, Key)> {
     Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
 }
 
-/// Whether the caller may see a tenant's records. Fleet and server records can name any tenant, so they need access
-/// to all tenants.
+/// Whether the caller may see a tenant's records. `None` means the records of the fleet or of a server. These records
+/// can name any tenant, so the caller needs access to all tenants.
 fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     match tenant {
         Some(id) => grant.principal().scope.holds(id) && grant.sees_id(id),
@@ -197,7 +201,8 @@ fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     }
 }
 
-/// Adds the leader's records that are not stored yet to `hits`. Returns what the leader could not search.
+/// Asks the leader for the records that are not in the audit store yet, and adds them to `hits`. Returns descriptions
+/// of the records that could not be searched.
 async fn ask_leader(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -236,7 +241,8 @@ async fn search_archive(
     ctx.archived(search).await
 }
 
-/// The visible ids of the tenant that `text` names. An empty text returns an empty list, which means all tenants.
+/// The current and former ids of the tenant that `text` names, except ids that the caller may not see. If `text` is
+/// empty, returns an empty list, which means all tenants.
 async fn tenant_ids(
     ctx: &HandlerContext,
     state: &StateView,
@@ -255,7 +261,8 @@ async fn tenant_ids(
     Ok(ids)
 }
 
-/// The current and former ids of the tenant with this id or slug, or else of the last deleted tenant that had the slug.
+/// Returns the current and former ids of the tenant with this id or slug. If no current tenant has the slug, uses the
+/// most recently deleted tenant that had it.
 fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<TenantId>, ArchiveError> {
     let by_id = TenantId::parse(text).ok().filter(|id| state.heads.contains_key(id.as_str()));
     if let Some(id) = by_id.or_else(|| state.find_tenant(text).ok().map(|tenant| tenant.id.clone())) {
@@ -275,7 +282,8 @@ fn find_tenant(archive: &Archive, state: &State, text: &str) -> Result<Vec<Tenan
     Ok(Vec::new())
 }
 
-/// A tenant's ids, newest first, and the slug that it was created with.
+/// A tenant's ids, newest first, and the slug that the tenant was created with. A tenant has several ids if it was
+/// undeleted.
 fn history(
     archive: &Archive,
     state: &State,

@@ -1,5 +1,5 @@
-//! Holds an agent session's latest facts, and the CA certificate of an external PostgreSQL server. The CA is kept
-//! separately because most heartbeats omit it.
+//! Holds the latest facts that an agent reported in its session. The facts about an external PostgreSQL server include
+//! its CA certificate. That certificate is kept separately, because most heartbeats omit it.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) struct SessionFacts {
 }
 
 impl SessionFacts {
-    /// Returns these facts, updated from a hello or a heartbeat.
+    /// Returns the facts from a `Hello` or a heartbeat. Keeps the previous CA if the new facts omit it.
     pub(super) fn updated(&self, mut facts: Option<MemberFacts>) -> Result<SessionFacts, BadField> {
         let server = facts.as_mut().and_then(|facts| facts.external.as_mut());
         let pem = server.map(|server| std::mem::take(&mut server.server_ca_pem));

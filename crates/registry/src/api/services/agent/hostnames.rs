@@ -1,4 +1,4 @@
-//! Checks that the host names for a PostgreSQL certificate are well formed and not used by others.
+//! Checks that the host names for a PostgreSQL certificate are well formed and do not belong to another server.
 
 use std::net::IpAddr;
 
@@ -27,9 +27,12 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
     }
 }
 
-/// Rejects the name of a registry node or of another agent's instance, which the agent could then impersonate. Any
-/// agent may use loopback names, since they reach no other machine. The agents of an external group all manage the same
-/// server and may run on its host, so they may use that server's names.
+/// Rejects a host name that belongs to a registry node or to another agent's PostgreSQL instance. With a certificate
+/// for that name, the agent could impersonate the node or the instance.
+///
+/// There are two exceptions. Any agent may use loopback names, since they reach no other machine. The agents of an
+/// external group may use the names of the group's server, because they all manage that server and may run on its
+/// host.
 pub(super) fn check_free(
     state: &State,
     agent: &str,

@@ -1,4 +1,4 @@
-//! AgentService: serves the agents on the database hosts, which connect to any node.
+//! AgentService: serves the agents on the database hosts. An agent can connect to any node.
 
 mod facts;
 mod hostnames;
@@ -36,7 +36,7 @@ impl AgentService for AgentHandler {
         let shown =
             PresentedToken::parse(&wire.token_id, &wire.token_secret, &request_parts, JoinKind::Agent)?
                 .external(wire.external);
-        // Check the names first, so that the token is not spent on names that the agent cannot have.
+        // Check the host names before redeeming the token, so that a refused name does not use up the token.
         let state = self.ctx.state();
         if let Some((name, group)) = shown.is_for(&state) {
             hostnames::check_free(&state, name.as_str(), Some(group), &hosts)?;

@@ -1,6 +1,7 @@
 //! Selects and signs the tenant and group records that an agent lacks, in revision order.
 //!
-//! The order guarantees that an agent that holds a record at some revision was sent all earlier ones.
+//! The order gives a guarantee: if an agent holds a record with some revision, it was also sent every record with an
+//! earlier revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,12 +26,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Signing for one agent takes at most 1/`PART` of a thread's time. After a burst of changes, only each tenant's latest
 /// record is signed.
 const PART: u32 = 50;
-/// Records in one message.
+/// The maximum number of records in one message.
 const BATCH_MAX: usize = 64;
 /// The most records that an agent may report holding.
 const HELD_MAX: usize = 50_000;
 
-/// The records that an agent has: those it reported, and those this session sent.
+/// The records that an agent holds. It either reported them when it connected, or received them in this session.
 pub(in crate::api) struct DeliveredRecords {
     group: Revision,
     tenants: BTreeMap<TenantId, Revision>,
@@ -77,7 +78,8 @@ impl DeliveredRecords {
             all.extend(agent_record::of_group(state, group));
         }
         for id in self.candidates(state, group) {
-            // Skip early: after a reconnect the agent has nearly all records, and building one copies its tenant.
+            // Skip a delivered record before building it, because building a record copies the tenant. After a
+            // reconnect, the agent already has nearly all records.
             let known = self.tenants.get(&id).zip(state.tenants.get(&id));
             if known.is_some_and(|(known, tenant)| *known >= tenant.modified) {
                 continue;

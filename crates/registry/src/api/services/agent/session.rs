@@ -41,10 +41,10 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
-/// The most reports that are proposed at once, and the most that are queued. It equals the number of steps that an
-/// agent can run at once.
+/// The maximum number of step reports that are proposed at once. The same number can wait in the queue. It equals the
+/// number of steps that an agent can run at once.
 const REPORTS_MAX: usize = 64;
-/// The first message must come within this.
+/// How long the node waits for the agent's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that sends nothing for this long is closed. Heartbeats come every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -53,7 +53,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the agent's rights are checked when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One attempt at one step, sent once per stream.
+/// Identifies one attempt at one step. The order for each attempt is sent once per stream.
 type StepAttempt = (OperationId, u32, u32, Direction, u64);
 type Outbox = mpsc::Sender<Result<SessionResponse, Status>>;
 
@@ -74,7 +74,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Identifies the agent by its certificate; no message can override that.
+    /// Starts a session. The agent is identified only by its certificate, never by a message that it sends.
     pub(super) fn begin(ctx: HandlerContext, call: AdmittedCall) -> Result<Session, Status> {
         policy::authorize_role(&ctx.state(), &call.caller, call.action())?;
         let Some(agent) = call.caller.agent() else {
@@ -83,7 +83,7 @@ impl Session {
         Ok(Session { ctx, call, agent })
     }
 
-    /// Runs until either side leaves or the agent loses its rights.
+    /// Runs the session until either side disconnects or the agent loses its rights.
     pub(super) fn spawn(
         self,
         inbound: Streaming<SessionRequest>,
@@ -136,7 +136,8 @@ impl Session {
         let state = self.ctx.state_with(&call, |state| state.group_of_agent(&self.agent).is_some()).await?;
         let reading = self.ctx.stale();
         let group = self.group(&state)?;
-        // An agent for an external server must get no orders for a Reeve-managed group, and vice versa.
+        // The agent and its group must be of the same kind: both external, or both managed by Reeve. Otherwise the
+        // agent would get orders for the wrong kind of server.
         if let Some(facts) = &hello.facts {
             external::check_kind(&state, &group.name, facts.external.is_some())
                 .map_err(|refusal| convert::refusal(&refusal))?;
@@ -153,8 +154,8 @@ impl Session {
         put(outbox, Down::Welcome(welcome)).await
     }
 
-    /// Sends each attempt at an open step once. The loop wakes only for changes that create work, and ignores all
-    /// others.
+    /// Sends the agent one order for each attempt at an open step. The loop does not wake for every change of State,
+    /// only for changes that can create work.
     async fn orders(&self, outbox: &Outbox) -> Result<(), Status> {
         let mut sent: BTreeSet<StepAttempt> = BTreeSet::new();
         loop {
@@ -172,7 +173,7 @@ impl Session {
                     put(outbox, Down::Order(convert::order(&state, &order, operation))).await?;
                 }
             }
-            // A closed attempt never reopens under the same key, so only open ones are remembered.
+            // Remember only the open attempts. A closed attempt never reopens under the same key.
             sent = open;
             let work = self.ctx.node.consensus.wait_for_work(state.revision);
             // Holding an old State would keep replaced data in memory.
@@ -198,8 +199,10 @@ impl Session {
         }
     }
 
-    /// Signs on a blocking thread, one batch at a time per node, and returns how long it took. Without that limit, many
-    /// agents that need their records at once would block all other callers for seconds.
+    /// Signs a batch on a blocking thread. Returns the records and how long signing took.
+    ///
+    /// A node signs only one batch at a time. Otherwise, if many agents needed their records at once, signing would
+    /// block all other callers for seconds.
     async fn sign(
         &self,
         state: StateView,
@@ -214,7 +217,8 @@ impl Session {
         signed.await.map_err(|error| status::internal("signing records", &error))?
     }
 
-    /// Receives the agent's messages. Those that need a proposal go to side queues, so that they delay no heartbeat.
+    /// Receives the agent's messages. Messages that need a proposal go to side queues, so that they do not delay
+    /// heartbeats.
     async fn uplink(
         &self,
         mut inbound: Streaming<SessionRequest>,
@@ -230,7 +234,8 @@ impl Session {
                     self.beat(beat, outbox).await?;
                     queues.facts.send_replace(facts);
                 }
-                // A report is sent only once, so wait for space instead of dropping it. The receiver is still alive.
+                // The agent sends a report only once, so wait for space in the queue instead of dropping the report.
+                // The send cannot fail, because the queue's receiver is still alive.
                 Some(Up::Report(report)) => drop(queues.reports.send(report).await),
                 Some(Up::Findings(round)) => queues.rounds.put(round),
                 Some(Up::Health(health)) => queues.healths.put(health),
@@ -238,13 +243,14 @@ impl Session {
         }
     }
 
-    /// Proposes reports concurrently, so that they share the log's flushes.
+    /// Proposes reports concurrently, so that one flush of the Raft log can commit several reports.
     async fn reports(&self, mut reports: mpsc::Receiver<StepReport>, outbox: &Outbox) -> Result<(), Status> {
         let (mut proposals, mut proposed) = (FuturesUnordered::new(), Vec::new());
         loop {
             tokio::select! {
                 Some(report) = reports.recv(), if proposals.len() < REPORTS_MAX => {
-                    // An agent of release 0.2 repeats each report every second until it is acknowledged.
+                    // Skip duplicates. An agent of release 0.2 repeats each report every second until the report is
+                    // acknowledged.
                     let id = (report.key.clone(), report.epoch);
                     if !proposed.contains(&id) {
                         proposed.push(id.clone());
@@ -260,7 +266,7 @@ impl Session {
         }
     }
 
-    /// Proposes the newest facts, beginning with those of the hello.
+    /// Proposes the facts from the agent's `Hello`, and then the newest facts after each heartbeat.
     async fn follow_facts(&self, mut latest: watch::Receiver<SessionFacts>) -> Result<(), Status> {
         loop {
             let facts = latest.borrow_and_update().clone();
@@ -271,7 +277,7 @@ impl Session {
         }
     }
 
-    /// Proposes the messages of both side queues, each queue in order.
+    /// Proposes the messages in the `Health` and `Findings` queues. Each queue is processed in order.
     async fn beside(
         &self,
         mut healths: mpsc::Receiver<Health>,
@@ -342,8 +348,8 @@ impl Session {
         };
         let mut facts = convert::facts_from_wire(facts)?;
         let state = self.ctx.state();
-        // Omit what older nodes cannot read. Every heartbeat repeats the facts, so the omitted ones are stored once the
-        // cluster is upgraded.
+        // Omit the fields that older nodes cannot read. Every heartbeat repeats the facts, so these fields are stored
+        // once the cluster is upgraded.
         facts.software.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         facts.encryption.take_if(|_| state.cluster.version < version::RELEASE_0_2);
         if state.cluster.version < version::RELEASE_0_1 {
@@ -377,15 +383,16 @@ impl Session {
         }
     }
 
-    /// Proposes a report. A permanent refusal is acknowledged as such. A transient error ends the stream, so that the
-    /// agent reconnects and sends the report again.
+    /// Proposes a report, and acknowledges it. If the report is refused permanently, the acknowledgement carries the
+    /// reason. A transient error ends the stream, so that the agent reconnects and sends the report again.
     async fn report(&self, wire: StepReport, outbox: &Outbox) -> Result<(), Status> {
         let key = wire.key.clone();
         let call = self.call_now();
         let proposed = match convert::report(&self.agent, wire) {
             Ok(mut report) => {
                 if let Some(operation::StepResult::BackupTaken(taken)) = &mut report.result {
-                    // Nodes of release 0.2 do not know about copies of a store.
+                    // Nodes of release 0.2 do not know about copies of a backup store, so clear `in_copy` until the
+                    // cluster is upgraded.
                     taken.in_copy &=
                         self.ctx.state().cluster.version >= reeve_domain::cluster::version::RELEASE_0_3;
                 }
@@ -407,7 +414,8 @@ impl Session {
         put(outbox, Down::ReportAck(ReportAck { key, refused })).await
     }
 
-    /// Proposes the new findings of a round. The agent resends them until they are acknowledged.
+    /// Proposes the new findings from one round of isolation checks. The agent resends them until they are
+    /// acknowledged.
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
@@ -431,8 +439,8 @@ impl Session {
         put(outbox, Down::FindingsAck(FindingsAck { round, refused })).await
     }
 
-    /// Proposes changes in tenants' readiness, and forwards the measurements. The agent repeats all of it in the next
-    /// round, so nothing is acknowledged.
+    /// Proposes changes in tenants' readiness, and forwards the database statistics. No acknowledgement is sent,
+    /// because the agent reports everything again in its next round of health checks.
     async fn health(&self, wire: Health) -> Result<(), Status> {
         let held = Epoch(wire.epoch);
         let health = convert::health_reports_from_wire(wire)?;
@@ -484,7 +492,7 @@ impl Session {
     }
 }
 
-/// Whether a retry would fail in the same way: the state machine refused the message, or it is malformed.
+/// Whether a retry would fail in the same way, because the message is malformed or the state machine refused it.
 fn is_final(status: &Status) -> bool {
     matches!(
         error::info(status).reason,
@@ -498,7 +506,7 @@ fn is_final(status: &Status) -> bool {
     )
 }
 
-/// The next message; none when the agent closed its side.
+/// Receives the next message. Returns `None` if the agent closed its side of the stream.
 async fn next(inbound: &mut Streaming<SessionRequest>, timeout: Duration) -> Result<Option<Up>, Status> {
     let silent = |_| error::status(Reason::WrongState, "the session timed out; open a new one", &[]);
     let message = tokio::time::timeout(timeout, inbound.message()).await;

@@ -1,4 +1,4 @@
-//! A bounded queue for agent messages that wait for the Raft log, so that they delay no heartbeat.
+//! A bounded queue in which an agent's messages wait to be proposed, so that they do not delay the agent's heartbeats.
 //!
 //! A full queue drops new messages, so it is only for messages that the agent repeats anyway.
 
@@ -39,6 +39,6 @@ mod tests {
         while let Some(number) = waiting.recv().await {
             came.push(number);
         }
-        assert_eq!(came, (0..QUEUE_MAX).collect::<Vec<_>>(), "in order");
+        assert_eq!(came, (0..QUEUE_MAX).collect::<Vec<_>>(), "the queued messages arrive in order");
     }
 }

@@ -1,5 +1,5 @@
-//! Adds to an evacuation's report the differences that were accepted when each tenant's data was loaded on the new
-//! group.
+//! Lists accepted differences in an evacuation's report. With `accept_differences`, a tenant's data may be loaded on
+//! the new group even if the result differs from the original.
 
 use reeve_convert as convert;
 use reeve_domain::State;
@@ -11,7 +11,8 @@ use reeve_proto::v1;
 /// Limits each tenant's list of differences, because a report has up to 2,000 tenants.
 const LISTED_BYTES_MAX: usize = 1_200;
 
-/// Converts an evacuation. A finished tenant's accepted differences are shown as its error, so that they are noticed.
+/// Converts an evacuation to its wire form. If a tenant finished with accepted differences, they are shown in the
+/// tenant's `error` field, so that the operator notices them.
 pub(super) fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
     let mut report = convert::evacuation(state, group, from);
     for (shown, entry) in report.tenants.iter_mut().zip(&from.tenants) {

@@ -1,8 +1,8 @@
-//! Gives an agent the store and the key that its open step needs.
+//! Gives an agent the backup store's credentials and the backup key that the agent needs for an open step.
 //!
 //! The registry keeps no backup key. Each tenant's key is kept in the backup store, encrypted with the root key and
-//! bound to that tenant. An agent gets a key only for a step that is committed and audited, or while it must copy one
-//! of the tenant's backups.
+//! bound to that tenant. An agent gets a key in only two cases: it has a step that is committed and recorded in the
+//! audit log, or it must copy one of the tenant's backups.
 
 use reeve_convert as convert;
 use reeve_domain::backup::{self, Store, store};
@@ -88,7 +88,7 @@ pub(crate) async fn authorize(
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {
-        let message = "no open step of this agent needs it; its operation may have ended";
+        let message = "no open step of this agent needs this secret; the step's operation may have ended";
         return Err(error::status(Reason::PermissionDenied, message, &[]));
     }
     Ok(state)
@@ -121,7 +121,8 @@ pub(super) fn copy_message(
     copy.map(|copy| store_message(authority, copy)).transpose()
 }
 
-/// Encrypts a bucket's keys. They must contain no line break.
+/// Encrypts a bucket's access key and secret key. They must not contain a line break, because a line break separates
+/// the two.
 pub(super) fn seal_keys(
     authority: &Authority,
     store: &Name,

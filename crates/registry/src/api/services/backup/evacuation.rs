@@ -1,5 +1,5 @@
-//! Starts, shows and cancels a group's drain, upgrade or recovery. Each call affects all of the group's tenants, and
-//! needs fleet scope.
+//! Starts, shows and cancels an evacuation, which is a drain, an upgrade or a recovery of a group. Each call can
+//! affect all of the group's tenants, so it needs fleet scope.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +110,7 @@ pub(super) async fn upgrade(
 
 fn check_names(tenants: &[String]) -> Result<(), Status> {
     if tenants.len() > CAPACITY_DEFAULT as usize {
-        return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT}")).into());
+        return Err(BadField::new("tenants", format!("must name at most {CAPACITY_DEFAULT} tenants")).into());
     }
     for (index, text) in tenants.iter().enumerate() {
         lookup::check_short_text(&format!("tenants[{index}]"), text)?;
@@ -172,7 +172,8 @@ pub(super) async fn cancel(
     Ok(v1::CancelEvacuationResponse { evacuation })
 }
 
-/// Proposes an evacuation command. A dry run also simulates each waiting tenant.
+/// Proposes an evacuation command. A dry run also previews each waiting tenant, to show whether the tenant could start
+/// now.
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -1,4 +1,4 @@
-//! The one thread that writes to the store, in the order of the log.
+//! The only thread that writes to the archive's store. It writes changes in the order of the Raft log.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -22,15 +22,18 @@ use reeve_consensus::mutant::Mutant;
 
 /// The most changes to collect for one write.
 const BATCH_MAX: usize = 512;
-/// How long a batch waits for more changes, so that it fills whole blocks. A read of pending changes ends the wait.
-/// Further writes do not wake the thread, which keeps them cheap for the state machine.
+/// How long the thread waits for more changes, so that a batch fills complete blocks. The wait ends early if a reader
+/// needs the pending changes. Queuing another write does not wake the thread, so a write costs the state machine
+/// little.
 pub(super) const LINGER: Duration = Duration::from_millis(50);
-/// The pause between attempts to flush fetched changes. Without it, every read and write would retry and log an error.
+/// The pause between attempts to flush changes that were fetched from a peer. Without the pause, every read and write
+/// would retry a failed flush and log an error.
 pub(super) const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) enum Job {
     Write(Vec<Change>),
-    /// The State's revision, and the ranges that restores skipped.
+    /// Records as gaps any revisions that the store lacks. Carries the State's revision, and the ranges of revisions
+    /// that restores skipped.
     Reach(Revision, Vec<(u64, u64)>),
     Flush(SyncSender<Result<(), ArchiveError>>),
     Settle(SyncSender<()>),
@@ -43,7 +46,8 @@ pub(super) enum Job {
 /// Sends jobs to the writer thread.
 pub(super) struct JobSender {
     queue: SyncSender<Job>,
-    // Declared after `queue`, so it is dropped later: it then wakes the thread, which sees the closed queue and exits.
+    // This field must be declared after `queue`, so that it is dropped after `queue`. Dropping it wakes the thread,
+    // which sees the closed queue and exits.
     bell: Unparker,
 }
 
@@ -102,8 +106,8 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Opens the store, then runs the jobs that arrived meanwhile. They are buffered to keep the queue from filling,
-    /// because a voter must keep applying entries.
+    /// Opens the store, then runs the jobs that arrived meanwhile. Until the store is open, jobs are moved to a
+    /// buffer. A full queue would block the state machine, and a voter must keep applying entries.
     pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
         let (mut early, shared) = (StartupBuffer::default(), &self.shared);
         // Let the State load first. Clients are waiting for the State, and opening the store would compete with it for
@@ -156,7 +160,8 @@ impl Worker {
         failure.filter(|failure| !matches!(failure, ArchiveError::Failed(cause) if files::is_full(cause)))
     }
 
-    /// Adds a write to the batch, or writes the batch and then runs any other job. Returns whether to keep batching.
+    /// Adds a write job to the batch. For any other job, writes the batch and then runs the job. Returns whether to
+    /// keep batching.
     fn take(&mut self, job: Job) -> bool {
         match job {
             Job::Write(changes) => {
@@ -225,7 +230,8 @@ impl Worker {
                 written.unwrap_or_else(log_failure);
                 // Record the gaps even if the write failed. Otherwise the archive would report that it is complete.
                 self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
-                // The order matters: a reader that sees `written` catch up reads `reaching` next.
+                // Decrement `reaching` first. A reader waits until `written` has caught up, and then expects
+                // `reaching` to be up to date.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
             }
@@ -269,15 +275,16 @@ impl Worker {
         }
     }
 
-    /// Sets the store aside, and creates a new one with a gap over all revisions so far. Does nothing if `broken` was
-    /// already replaced, because several readers may report the same damage.
+    /// Moves the broken store aside, and creates an empty store in which all revisions so far are marked as missing.
+    /// Several readers may report the same damage, so this does nothing if `broken` was already replaced.
     fn replace(&self, broken: &Arc<Store>, cause: &str) -> Result<(), ArchiveError> {
         let before = self.shared.store()?;
         if !Arc::ptr_eq(&before, broken) {
             return Ok(());
         }
-        // Do not replace a store whose disk has failed. The node stops on that failure, and the log replays the lost
-        // writes. A new store would lack everything that was durable, and would hide the failure.
+        // Do not replace a store whose disk has failed. The node stops on that failure, and replays the lost writes
+        // from the Raft log when it restarts. A new store would lack the changes that had already reached the disk,
+        // and would hide the failure.
         broken.check_sound()?;
         let location = odd_file(&self.shared.dir);
         self.shared
@@ -318,7 +325,8 @@ mod tests {
 
     use super::*;
 
-    /// Starts a thread that lingers for a minute, calls `tell`, and returns the job that the thread received.
+    /// Starts a thread that waits up to a minute for a job. Then calls `tell`, and returns the job that the thread
+    /// received.
     fn received_job(tell: impl FnOnce(JobSender)) -> Option<Job> {
         let (queue, inbox) = sync_channel(1);
         let (begins, begun) = sync_channel(0);

@@ -24,7 +24,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// How often heads are committed. The interval is long, because each commit adds a record to the registry's audit log.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
-/// The search for a head skips entries that the registry did not write, but at most this many.
+/// The search for a head skips entries that the registry did not write. It skips at most this many.
 const FOREIGN_MAX: usize = 64;
 
 /// The stores that hold the entries of one region's members.
@@ -48,7 +48,8 @@ impl StoresByRegion {
         opened.as_ref().map_err(Clone::clone)
     }
 
-    /// Records a store's failure, so that the region's other members fail at once instead of waiting for it again.
+    /// Records that the store of a member's region has failed. Calls for the region's other members then fail at once,
+    /// instead of waiting for the same store.
     pub(super) fn note_failure(&mut self, node: &NodeContext, member: &Name, why: String) {
         self.0.insert(region_of(node, member), Err(why));
     }
@@ -79,7 +80,8 @@ impl Stores {
         Ok(Stores { current, former })
     }
 
-    /// Reads an object. Ignores errors from former stores, because losing one must not block new records.
+    /// Reads an object. Ignores errors from former stores, because the loss of a former store must not block new
+    /// records.
     async fn get(&self, name: &str) -> Result<Found, String> {
         let mut found = self.current.get(name).await?;
         for store in self.former.iter().flatten() {
@@ -90,7 +92,8 @@ impl Stores {
         Ok(found)
     }
 
-    /// Reads an object, and returns the store that has it. It fails if a store that may have it cannot be read.
+    /// Reads an object, and also returns the store that holds it. Fails if a store that may hold the object cannot be
+    /// read.
     pub(super) async fn locate(&self, name: &str) -> Result<(&AuditStore, Found), String> {
         let mut found = Ok((&self.current, self.current.get(name).await?));
         for store in &self.former {
@@ -121,7 +124,8 @@ impl Stores {
     }
 }
 
-/// Stores segments in order. Repeating it stores nothing twice. The caller holds the member's `writing` lock.
+/// Stores segments in order, and skips any segment that is already stored. The caller must hold the member's `writing`
+/// lock.
 pub(super) async fn append(
     node: &NodeContext,
     member: &Name,
@@ -142,7 +146,8 @@ pub(super) async fn append(
                 propose(node, Order::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
-            // After an error, forget the head: the entry may have been written anyway, or by a former leader.
+            // After an error, forget the cached head, because the entry may exist. The write may have succeeded
+            // despite the error, or a former leader may have written the entry.
             head = written.inspect_err(|_| memory(node).member(member).head = None)?;
         }
         memory(node).member(member).note_stored(segment, head.clone());
@@ -162,7 +167,8 @@ async fn is_stored(stores: &Stores, head: &MemberHead, segment: &Segment) -> Res
     }
 }
 
-/// Writes the entry last, so that an entry proves that its parts were written.
+/// Writes a segment's parts, and then its entry. Because of this order, an entry exists only if all its parts were
+/// written.
 async fn write(store: &AuditStore, entry: u64, segment: &Segment) -> Result<MemberHead, String> {
     let mut writes = Vec::new();
     for (name, part) in &segment.parts {
@@ -190,7 +196,8 @@ async fn write_once(store: &AuditStore, name: String, object: v1::AuditSegment) 
     }
 }
 
-/// Finds a member's last entry. The State's head lags the store by up to a minute, or much more after a restore.
+/// Finds a member's last entry in the store. The head in the State is only a starting point, because it lags behind
+/// the store by up to a minute, or by much more after a restore.
 async fn head(node: &NodeContext, stores: &Stores, member: &Name) -> Result<MemberHead, String> {
     let known = memory(node).member(member).head.clone();
     if let Some(head) = known {

@@ -1,6 +1,7 @@
-//! Forwards the registry's and PostgreSQL's audit logs to a SIEM, from the leader, at least once.
+//! Forwards the registry's and PostgreSQL's audit logs to a SIEM. The leader sends each record at least once.
 //!
-//! The position is committed about once a minute, so a new leader may resend the last minute's records.
+//! The leader commits its position in the logs about once a minute, so a new leader may resend the last minute's
+//! records.
 
 use std::time::Duration;
 
@@ -39,7 +40,8 @@ struct Progress {
     last_member: Option<Name>,
 }
 
-/// Runs until stopped. Without a receiver it only reports success, so that an open forwarding alert resolves.
+/// Forwards records until `stop` is cancelled. If no receiver is configured, this task still reports success, so that
+/// any open alert about forwarding is resolved.
 pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
     let receiver = node.audit_log.settings.forward.receiver().ok().flatten();
     let mut progress = Progress {
@@ -117,7 +119,8 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
     read.map(|()| events.len())
 }
 
-/// Adds the events of members' entries after `next`, and advances it. It can be cancelled between two entries.
+/// Reads the members' entries that come after `next`, adds their events to `events`, and advances `next`. Cancelling
+/// this future is safe, because both are updated together after each entry.
 async fn read_members(
     node: &NodeContext,
     next: &mut Position,

@@ -20,7 +20,8 @@ const SEGMENTS_MAX: usize = 64;
 const PROBLEMS_MAX: usize = 8;
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Returns the sequence up to which the request's segments are stored, or why they are refused.
+/// Returns the sequence number up to which the request's segments are stored, or the reason why the segments are
+/// refused.
 pub(crate) async fn receive(
     node: &NodeContext,
     member: Name,

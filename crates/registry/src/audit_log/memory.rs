@@ -1,4 +1,5 @@
-//! What the leader holds for one term: members' reports, their heads, and the segments that wait for the store.
+//! The data that the leader keeps in memory for one term: each member's report, the head of its audit chain, and its
+//! segments that are not stored yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use reeve_domain::values::Name;
 
 use super::segment::Segment;
 
-/// The total size of all waiting segments. Each member gets an equal share, which holds its newest segments.
+/// The limit on the total size of all waiting segments. Each member gets an equal share. If a member exceeds its
+/// share, its oldest segments are dropped from memory.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// How many recent segment hashes are kept. It must exceed the number of segments in one request.
 const RECENT_MAX: usize = 128;
@@ -39,7 +41,7 @@ impl Memory {
         self.members.entry(name.clone()).or_default()
     }
 
-    /// Keeps a member's segments for searches until they are stored.
+    /// Keeps a member's segments in memory until they are stored, so that searches can already find them.
     pub(super) fn hold(&mut self, name: &Name, segments: impl Iterator<Item = Arc<Segment>>) {
         self.member(name);
         let share = WAITING_BYTES_MAX / self.members.len();

@@ -1,11 +1,12 @@
-//! Stores the audit records that members send, searches them together with the registry's own, and forwards both.
+//! Stores the audit records that members send. Also searches and forwards these records, together with the registry's
+//! own audit records.
 //!
 //! ```text
 //! agent ─► intake (verify) ─► memory (waiting) ─► chain (append) ─► store ─► forward ─► SIEM
 //!                               └──────────────► search ◄──────────────┘        ▲
 //!                                                   ▲───────── archive ─────────┘
 //! ```
-//! Only the leader writes, forwards and verifies. Any node searches.
+//! Only the leader writes, forwards and verifies records. Any node can search them.
 
 pub(crate) mod chain;
 pub(crate) mod forward;
@@ -35,11 +36,12 @@ use crate::{NodeContext, policy};
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings, and what the leader keeps in memory. A cloneable handle.
+/// A cloneable handle to the audit settings and to the leader's in-memory data.
 #[derive(Clone)]
 pub struct AuditLog {
     pub settings: Arc<Audit>,
-    /// The runtime that does the work. Forwarded calls arrive on the consensus thread, which must stay free.
+    /// The runtime that does the audit log's work. Calls that other nodes forward arrive on the consensus thread, and
+    /// this work must not block that thread.
     runtime: Handle,
     memory: Arc<Mutex<Memory>>,
 }
@@ -51,7 +53,8 @@ impl AuditLog {
     }
 }
 
-/// The current term's memory. It is reset in each term, because another leader may have stored segments meanwhile.
+/// Locks the in-memory data of the current term. The data is reset in each new term, because another leader may have
+/// stored segments meanwhile.
 fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
     let term = node.consensus.term();
     let mut memory = node.audit_log.memory.lock();

@@ -1,4 +1,5 @@
-//! Checks that the audit store still holds the last checkpoint and segments that the State records.
+//! Checks that the audit store still holds the last checkpoint and each member's last segment, as recorded in the
+//! State.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,12 @@ use super::segment;
 use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
-/// Used instead of a member's name in the record and the alert for a lost checkpoint.
+/// A lost checkpoint is recorded and alerted like a break in a member's chain. This name takes the place of the
+/// member's name.
 const CHECKPOINTS: &str = reeve_domain::monitoring::alert::STORED_CHECKPOINTS;
 /// How long a lost checkpoint is reported. A break in a member's chain is reported for equally long.
 const REPORT_FOR_MS: u64 = 3_600_000;
-/// The most parts checked in a segment, which may have one for each tenant.
+/// How many parts of a segment are checked at most. A segment may have one part for each tenant.
 const PARTS_MAX: usize = 4;
 
 /// Why an object was not found intact.
@@ -32,12 +34,13 @@ pub(crate) enum Fault {
 /// The stores that hold audit records.
 pub(crate) struct Probe {
     state: State,
-    /// By URL.
+    /// The result of opening each store, by the store's URL.
     stores: BTreeMap<String, Result<AuditStore, String>>,
 }
 
 impl Probe {
-    /// Opens the given stores. An object that may be in any other store counts as not checked.
+    /// Opens the given stores. If an object is not found in them but may be in another store, it is reported as
+    /// `Fault::NotChecked`.
     pub(crate) async fn open(node: &NodeContext, state: &State, stores: Vec<UsedStore>) -> Probe {
         let (node, all) = (node.clone(), state.clone());
         // Opening a folder blocks while its mount hangs.
@@ -74,7 +77,7 @@ impl Probe {
         }
     }
 
-    /// Checks that the checkpoint that was last recorded as lost is in the store again.
+    /// Checks that the most recently lost checkpoint is back in the store.
     pub(crate) async fn lost_checkpoint(&self) -> Result<(), Fault> {
         let Some((name, _)) = last_loss(&self.state).and_then(|loss| loss.detail.split_once(' ')) else {
             return Ok(());

@@ -17,7 +17,8 @@ use crate::archive::{Archive, ArchiveError};
 
 /// How long one source is searched for a page. The page then ends early, and the next page continues from there.
 const SOURCE_TIME: Duration = Duration::from_secs(1);
-/// A store that does not list its days in this time counts as down.
+/// The timeout for listing a store's folders, of which there is one for each day. After the timeout, the store counts
+/// as down.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
 const PARALLEL_READS: usize = 32;
 /// How many of the registry's records are read at once.
@@ -66,7 +67,7 @@ pub(crate) async fn waiting(
     tokio::task::spawn_blocking(offer).await.ok()
 }
 
-/// Adds the stored records to `hits`, and returns what could not be searched.
+/// Adds the stored records to `hits`. Returns messages that describe the records that could not be searched.
 pub(crate) async fn stored(
     node: &NodeContext,
     state: &State,
@@ -75,7 +76,7 @@ pub(crate) async fn stored(
     hits: &mut Hits,
     deadline: Instant,
 ) -> Vec<String> {
-    // List all stores in parallel, so that several that are down cost only one timeout.
+    // List all stores in parallel, so that the search waits for only one timeout even if several stores are down.
     let listings = store::all(node, state).into_iter().map(|opened| async move {
         let store = opened?;
         let days = timeout(FIRST_ANSWER, store.folders(layout::DAYS)).await;
@@ -148,14 +149,14 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Whether the page can end, given that all events from `time` on were read. If `is_first` is set, the time limit
-    /// is ignored, so that every page makes progress.
+    /// Whether the page can end, given that all events at or after `time` were read. If `is_first` is set, the time
+    /// limit is ignored, so that every page makes progress.
     fn is_done(&self, hits: &mut Hits, time: Stamp, is_first: bool) -> bool {
         let key = start_of(time);
         !hits.wants_below(&key) || (!is_first && Instant::now() >= self.pause && hits.stop_at(key))
     }
 
-    /// The parts of a day that may have events for the page, newest first.
+    /// Lists the segment parts in one day's folder that may have events for the page, newest first.
     async fn list(&self, day: Stamp, hits: &Hits) -> Result<Vec<PartName>, String> {
         let day = format!("{}/{}", layout::DAYS, layout::day(day));
         let mut folders: Vec<String> = self.tenants.iter().map(|tenant| format!("{day}/{tenant}")).collect();
@@ -199,8 +200,9 @@ impl Scan<'_> {
 pub(crate) struct Chain {
     archive: Archive,
     shard: Option<TenantId>,
-    /// The last position, and the ranges of positions that a restore skipped.
+    /// The position of the last record: a sequence number for one shard, or a revision for all shards.
     head: u64,
+    /// The ranges of positions that restores skipped.
     skipped: Vec<(u64, u64)>,
 }
 
@@ -218,7 +220,7 @@ impl Chain {
         }
     }
 
-    /// The records starting at position `from`, each with its position. It blocks the thread.
+    /// Reads the records starting at position `from`, each with its position. This call blocks the thread.
     pub(crate) fn read(&self, from: u64, count: u64) -> Result<Vec<(u64, RecordFields)>, ArchiveError> {
         let decode = |record: &audit::Record| -> Result<(u64, RecordFields), ArchiveError> {
             let damaged =
@@ -235,7 +237,8 @@ impl Chain {
         }
     }
 
-    /// Adds the chain's records to `hits`, except those of shards that the caller may not see. It blocks the thread.
+    /// Adds the chain's records to `hits`, and skips the shards that the caller may not see. This call blocks the
+    /// thread.
     pub(crate) fn search(&self, sees: Sees<'_>, hits: &mut Hits) -> Result<(), ArchiveError> {
         let pause = Instant::now() + SOURCE_TIME;
         let key = |record: &RecordFields| (record.stamp, registry_id(record.revision));

@@ -83,7 +83,7 @@ pub(super) fn head_of(
     Some((head, header))
 }
 
-/// The names of a segment's parts, assuming that the member may report on all their tenants.
+/// The names of a segment's parts. This assumes that the member is allowed to report on every part's tenant.
 pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &Hash) -> Vec<PartName> {
     let name = |(index, part): (usize, &v1::AuditPartSummary)| {
         let last = stamp(part.last_time).min(TIME_MAX);
@@ -97,7 +97,7 @@ pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &
     header.parts.iter().enumerate().map(name).collect()
 }
 
-/// The events of one part. They take their tenant from `name`, and their times are clamped to its range.
+/// The events of one part. They take their tenant from `name`, and their times are clamped to the time range in `name`.
 pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
     let all = v1::DatabaseAuditRecords::decode(part.records.as_slice()).unwrap_or_default();
     let member = name.id.split('_').next().unwrap_or_default();

@@ -20,12 +20,12 @@ use crate::NodeContext;
 use crate::api::store_message;
 use crate::authority::FLEET_AUDIT_KEY;
 
-/// The largest object read. No agent's segment is this large, and the limit keeps other writers to the store from
-/// exhausting the registry's memory.
+/// The size of the largest object that the registry reads. No agent's segment is this large. Without the limit, anyone
+/// who can write to the store could exhaust the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
-/// Where agents keep backups and WAL. Until the audit marker file is written to a folder store, only these subfolders
-/// show that the store is mounted.
+/// The subfolders in which agents keep backups and WAL. Until the registry has written its marker file to a folder
+/// store, these subfolders are the only sign that the store is mounted.
 const BACKUPS_FOLDER: &str = "tenants/";
 const ARCHIVES_FOLDER: &str = "instances/";
 
@@ -48,7 +48,7 @@ pub(crate) enum Found {
     Intact(v1::AuditSegment),
 }
 
-/// Opens the fleet's store to write to, on the leader. Its first use is recorded in State.
+/// Opens the fleet's audit store for writing, on the leader. The store's first use is recorded in the State.
 pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
@@ -60,7 +60,8 @@ pub(crate) async fn current(node: &NodeContext) -> Result<AuditStore, String> {
     Ok(store)
 }
 
-/// Like `current`, for the records of a region's members. A region with its own store never falls back to another.
+/// Like `current`, but for the records of a region's members. A region that has its own store never falls back to
+/// another store.
 pub(super) async fn of_region(node: &NodeContext, region: &Name) -> Result<AuditStore, String> {
     let published = node.consensus.published();
     let state = &published.state;
@@ -94,7 +95,7 @@ async fn open_to_write(
     Ok(store)
 }
 
-/// Opens every store that has been written to, the fleet's first.
+/// Opens every store that has been written to, starting with the fleet's stores.
 pub(crate) fn all(node: &NodeContext, state: &State) -> Vec<Result<AuditStore, String>> {
     let stores = regional::all(state).into_iter();
     stores.map(|used| open_used(node, state, used)).collect()
@@ -163,7 +164,7 @@ impl AuditStore {
         }
     }
 
-    /// Whether its objects are written under Object Lock.
+    /// Whether the store's objects are written under S3 Object Lock.
     pub(crate) async fn lock(&self) -> Result<Lock, StoreError> {
         Ok(match self.store.object_lock().await? {
             ObjectLock::Locked => Lock::Locked,
@@ -174,8 +175,8 @@ impl AuditStore {
 
     /// Writes a segment's object. Returns false, and changes nothing, if the name already holds different bytes.
     ///
-    /// An HMAC tag is appended, to prove that the registry accepted the segment. The segment's own signature cannot
-    /// prove that, because agents sign segments and can write to the store.
+    /// An HMAC tag is appended, to prove that the registry accepted the segment. The segment's own signature is not
+    /// enough, because an agent could sign a segment and write it to the store directly.
     pub(crate) async fn put(&self, name: &str, segment: &v1::AuditSegment) -> Result<bool, String> {
         let mut bytes = segment.encode_to_vec();
         let tag = hmac::sign(&self.key, &tagged(name, &bytes));

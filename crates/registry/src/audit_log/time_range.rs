@@ -9,7 +9,7 @@ const DAY_MS: u64 = 86_400_000;
 const FORMS: &str =
     "must be a time such as 2026-03-01, 2026-03-01T09:30:00+07:00, yesterday, or an age such as 2h or 7d";
 
-/// Parses a time or a day, and returns its start and end. They differ only for a day.
+/// Parses a time or a day, and returns its start and end. For a time, the start and the end are equal.
 pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static str> {
     let text = text.trim().to_lowercase();
     let today = now.0 - now.0 % DAY_MS;
@@ -40,7 +40,7 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
     Ok((Stamp(exact), Stamp(exact)))
 }
 
-/// `90s`, `1h30m`, `2 days`.
+/// Parses an age such as `90s`, `1h30m` or `2 days` into milliseconds.
 fn age_ms(text: &str) -> Option<u64> {
     let text = text.replace(' ', "");
     let (mut rest, mut total) = (text.as_str(), None);

@@ -37,7 +37,7 @@ pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<
     let attempt = reading.await.map_err(|error| error.to_string())?;
     // Discard the result if the term has changed, because another leader may have removed expired records meanwhile.
     let attempt = attempt.filter(|_| node.consensus.term() == term);
-    let attempt = attempt.ok_or("this node has stopped leading")?;
+    let attempt = attempt.ok_or("this node is no longer the leader")?;
     let problems = attempt.problems.as_ref().map_or(0, |problems| problems.count);
     info!(problems, error = attempt.error, "the audit stores were read");
     super::propose(node, Order::Verified(attempt)).await
@@ -81,7 +81,8 @@ async fn attempt(node: &NodeContext, state: &State) -> Attempt {
     attempt
 }
 
-/// Opens a store and reads an object from it, because opening a bucket sends no request.
+/// Opens a store, and reads an object to check that the store is reachable. Opening a bucket does not by itself send a
+/// request.
 async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(AuditStore, Lock), String> {
     let opened = store::open_used(node, state, used)?;
     let failed = |error: StoreError| format!("store {}: {error}", used.name);
@@ -90,7 +91,8 @@ async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(A
     Ok((opened, lock))
 }
 
-/// Lists the problems. A store truncated at a checkpoint still verifies, so this also compares it with the State.
+/// Lists the problems. A store that has lost everything after some checkpoint still passes verification, so this also
+/// compares the store's newest checkpoint with the last checkpoint in the State.
 fn details(state: &State, report: Report) -> Vec<String> {
     let newest = report.newest.map(|newest| (newest.checkpoint.number, newest.hash));
     let lost = state.checkpoints.last.as_ref().filter(|last| {

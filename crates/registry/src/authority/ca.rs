@@ -47,7 +47,7 @@ impl Authority {
         })
     }
 
-    /// A new root with an issuing CA.
+    /// Creates a new root CA, and an issuing CA under it.
     pub fn new_hierarchy(&self, state: &State) -> Result<Hierarchy, Error> {
         let root = ca::next_root(&state.cluster.name, SystemTime::now())?;
         let (issuing_chain_pem, issuing_key) = self.issuing_under(state, &root)?;

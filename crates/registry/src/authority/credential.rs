@@ -1,4 +1,5 @@
-//! Generates and encrypts tenants' passwords before a proposal, each bound to its tenant, login and version.
+//! Generates tenants' passwords, and encrypts them before they are proposed to Raft. Each ciphertext is bound to its
+//! tenant, login and version.
 
 use reeve_domain::TenantId;
 use reeve_domain::secret::Sealed;

@@ -1,7 +1,8 @@
 //! Generates and encrypts secrets, and signs certificates.
 //!
-//! Any node encrypts and decrypts with the cluster's root key. Only the leader signs: it decrypts the issuing key for
-//! each signature, then wipes it. The root CA's key is decrypted only to sign an issuing CA.
+//! Any node can encrypt and decrypt with the cluster's root key. Only the leader signs certificates. It decrypts the
+//! issuing key for each signature, then wipes the key from memory. The root CA's key is decrypted only to sign an
+//! issuing CA.
 
 pub mod ca;
 pub mod credential;
@@ -55,7 +56,7 @@ pub enum IssueError {
     /// This node is not the leader. The caller may retry.
     #[error("leadership is not confirmed: {0}")]
     NotLeader(String),
-    /// The request is at fault.
+    /// The leader refused to sign this request.
     #[error("certificate is refused: {0}")]
     Refused(String),
 }
@@ -65,7 +66,7 @@ impl Authority {
         Authority { root, consensus, access }
     }
 
-    /// The lifetime of an agent's or a service's certificates, which is longer at a site that works offline.
+    /// The lifetime of an agent's or a service's certificates. The lifetime is longer at a site that works offline.
     pub fn program_ttl(&self, state: &State, principal: &str) -> Duration {
         let extra_ms = reeve_domain::group::offline::extra_lifetime_ms(state, principal);
         Duration::from_millis(self.access.certificate_lifetime_ms + extra_ms)

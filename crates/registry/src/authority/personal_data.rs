@@ -12,8 +12,8 @@ use super::{Authority, FLEET_AUDIT_KEY};
 use crate::keys::{KeyProvider, RootKey};
 
 impl Authority {
-    /// Encrypts a caller's address with the tenant's audit key, or else the fleet's. Returns `None` if that key is gone
-    /// or cannot be decrypted; the record then has no personal fields.
+    /// Encrypts a caller's address with the tenant's audit key, or with the fleet's audit key if there is no such
+    /// tenant. Returns `None` if the key is gone or cannot be decrypted. The record then has no personal fields.
     pub fn personal(&self, state: &State, tenant: Option<&TenantId>, source: SocketAddr) -> Option<Sealed> {
         let known = tenant.and_then(|id| state.tenants.get(id));
         let (key, aad) = match known {

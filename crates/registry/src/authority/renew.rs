@@ -16,14 +16,15 @@ use tracing::{debug, info, warn};
 
 use crate::config::Identity;
 
-/// The lifetime of a certificate from `renew-certificate`. A node that starts with one renews it at once.
+/// The lifetime of a certificate from `renew-certificate`. A node that starts with such a certificate renews it at
+/// once.
 pub const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 /// The pause between attempts doubles from `RETRY_MIN` to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Renews for as long as the node runs.
+/// Renews the certificate whenever it is due, for as long as the node runs.
 pub async fn run(
     credentials: Credentials,
     identity: Identity,
@@ -83,14 +84,14 @@ pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (begin, end) = (credentials.not_before(), credentials.not_after());
     let half = begin + end.duration_since(begin).unwrap_or_default() / 2;
-    // Certificates are backdated, so one that lasts only hours is already past half of its lifetime when issued. Wait
-    // at least a third of the time between issue and expiry.
+    // Certificates are backdated, so a certificate that lasts only hours is already past half of its lifetime when it
+    // is issued. To avoid renewing it at once, wait at least a third of the time between issue and expiry.
     let earliest = credentials.issued() + end.duration_since(credentials.issued()).unwrap_or_default() / 3;
     half.max(earliest).duration_since(now).unwrap_or_default()
 }
 
-/// Waits, then asks the API whether the CA has changed. If it has not, the call also confirms that this node uses the
-/// current CA, which a CA rotation waits for.
+/// Waits, then asks the API whether the CA has changed. If the CA is unchanged, the call also confirms that this node
+/// uses the current CA. A CA rotation waits for this confirmation.
 async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
     tokio::time::sleep(pause).await;
     let check = async {
@@ -120,8 +121,8 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let trusted = std::fs::read_to_string(&identity.ca)?;
     let roots = bundle::updated(&trusted, &chain);
     let renewed = Credentials::from_pem(&chain, &request.key_pem, &roots)?;
-    // Save the roots before using them: a node that could not save them must not confirm to a CA rotation that it has
-    // them.
+    // Save the new roots before using them. Once they are in use, the next check confirms them to the CA rotation,
+    // and the node must not confirm roots that it could not save.
     if roots != trusted {
         files::write(&identity.ca, roots.as_bytes())?;
     }
@@ -130,8 +131,8 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     Ok(())
 }
 
-/// Replaces the chain and its key. Both drafts are written before the first rename, so that `finish` can complete a
-/// swap that a crash interrupted.
+/// Replaces the certificate chain and its key. Both are written to draft files before either file is renamed, so that
+/// `finish` can complete a swap that a crash interrupted.
 pub fn swap(identity: &Identity, chain: &str, key: &str) -> std::io::Result<()> {
     files::write(&draft(&identity.cert), chain.as_bytes())?;
     files::write(&draft(&identity.key), key.as_bytes())?;

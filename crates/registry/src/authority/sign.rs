@@ -53,7 +53,8 @@ impl SigningRequest {
 }
 
 impl Authority {
-    /// Signs after a linearizable read, which confirms leadership and that the State is current.
+    /// Signs a certificate. A linearizable read first confirms that this node is the leader and that its State is
+    /// current.
     pub async fn sign(&self, order: &SigningRequest) -> Result<String, IssueError> {
         let read = self.consensus.read(ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
         let view = read.map_err(|error| IssueError::NotLeader(error.to_string()))?;
@@ -92,14 +93,15 @@ pub(super) fn issue(
     );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
-    // A certificate issued before its principal last enrolled is refused. A node with a faster clock may have stamped
-    // that enrollment, so date the certificate no earlier than that stamp.
+    // The registry refuses a certificate that is dated before its principal's last enrollment. The node that recorded
+    // the enrollment may have a clock that is ahead of this node's, so date the certificate no earlier than the
+    // enrollment.
     let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
     let issued = match sign(issuer) {
-        // The cluster was down when the issuing CA was due for renewal. Sign with a temporary issuing CA. Only a leader
-        // can renew the real one, and the nodes need certificates to elect a leader.
+        // The issuing CA has expired, because the cluster was down when the renewal was due. Only a leader can renew
+        // the issuing CA, but the nodes need certificates to elect a leader. So sign with a temporary issuing CA.
         Err(ca::Error::Expired) if state.ca.root_key.is_some() => {
             let above = super::ca::stored_root(root, state).map_err(|error| refused(&error))?;
             ca::issuing_for(&above, &cluster.name, now, ttl)

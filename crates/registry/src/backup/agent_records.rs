@@ -96,8 +96,8 @@ fn hear(
     Ok(())
 }
 
-/// Returns the statement if it was signed by a node of this cluster that had not been removed at the statement's
-/// revision.
+/// Returns the statement if a node of this cluster signed it. Refuses the statement if that node was removed before
+/// the statement's revision.
 fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());

@@ -166,7 +166,8 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Verifies changes as they are read: no revision is missing, and each shard's chain ends at its head in the State.
+/// Verifies changes as they are read. It checks that no revision is missing, and that each shard's audit chain ends at
+/// the head that the State records for the shard.
 struct ChainVerifier {
     next: Revision,
     leaps: BTreeMap<Revision, Revision>,

@@ -1,6 +1,7 @@
 //! Makes a backup from the data directory of one stopped node, when no other node is left.
 //!
-//! It works on a copy: opening a log or a store may repair it in place, and this may be the cluster's last data.
+//! The directory may hold the last of the cluster's data, and opening a log or a store may repair its files in place.
+//! So this module works on a copy of the directory.
 
 use std::fs;
 use std::io::{self, Write};
@@ -18,7 +19,8 @@ use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 /// A summary of the data found in the surviving node's folder.
 pub struct ExtractReport {
     pub header: Header,
-    /// If the whole folder was rolled back, how far the node's log had reached before that.
+    /// The index that the node's log had reached before its folder was rolled back to an older copy. `None` if the
+    /// folder was not rolled back.
     pub rolled_back_from: Option<u64>,
     /// Entries that the node had recorded as durable, but that are missing from its log.
     pub missing: Option<MissingEntries>,

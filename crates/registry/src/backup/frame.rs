@@ -1,4 +1,5 @@
-//! Reads and writes a backup's frames: kind, length, CRC-32C and body. The last frame holds the SHA-256 of the rest.
+//! Reads and writes a backup's frames. Each frame has a kind, a length, a CRC-32C and a body. The last frame holds the
+//! SHA-256 of all bytes before it.
 
 use std::io::{self, Read, Write};
 
@@ -45,13 +46,15 @@ impl FrameKind {
         all.into_iter().find(|kind| kind.byte() == byte)
     }
 
-    /// The associated data of a frame's body, so that it cannot be decrypted as another kind or at another position.
+    /// The associated data for encrypting a frame's body. It binds the body to the frame's kind and number, so
+    /// decryption fails if either is changed.
     pub(super) fn aad(self, number: u64) -> Vec<u8> {
         format!("backup/{number}/{}", char::from(self.byte())).into_bytes()
     }
 }
 
-/// A frame's checksum. It also covers the number, kind and length, so that a moved or resized frame is detected.
+/// A frame's checksum. It covers the frame's number, kind and length as well as its body, so that a moved or resized
+/// frame is detected.
 fn sum_of(number: u64, head: &[u8; 5], body: &[u8]) -> u32 {
     let sum = crc32c::crc32c(&number.to_be_bytes());
     crc32c::crc32c_append(crc32c::crc32c_append(sum, head), body)

@@ -1,6 +1,7 @@
 //! The backup commands that work on files while no node runs.
 //!
-//! `reeve` runs them as a separate program, because it links neither the log nor the archive.
+//! The `reeve` CLI does not link the code of the Raft log or the archive, so it starts `reeve-registry` to run these
+//! commands.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub enum OfflineCommand {
     Verify {
         #[command(flatten)]
         from: SnapshotSource,
-        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
+        /// The cluster's root key, its recovery key, or a file from `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
@@ -30,7 +31,7 @@ pub enum OfflineCommand {
     Restore {
         #[command(flatten)]
         from: SnapshotSource,
-        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
+        /// The cluster's root key, its recovery key, or a file from `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
         /// The folder to create. It must not exist.
@@ -54,7 +55,7 @@ pub enum OfflineCommand {
         /// The node's data folder.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// The cluster's root key, its recovery key, or the file of `reeve key export`.
+        /// The cluster's root key, its recovery key, or a file from `reeve key export`.
         #[arg(long, value_name = "FILE")]
         root_key: PathBuf,
         /// The snapshot file to write.
@@ -69,7 +70,9 @@ pub struct SnapshotSource {
     /// A file, `s3://bucket/prefix/name`, or `s3://bucket/prefix` for the newest backup under that prefix.
     #[arg(long, value_name = "FILE|URL")]
     file: PathBuf,
-    /// A node's configuration, or any file with a `[backup.s3]` section, for access to the bucket.
+    /// A file whose `[backup.s3]` section gives access to the bucket.
+    ///
+    /// A node's configuration file can be used.
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
 }

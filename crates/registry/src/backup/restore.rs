@@ -1,4 +1,5 @@
-//! Makes the first node of a new cluster from a backup: its folder, its certificate, and one for the admin.
+//! Makes the first node of a new cluster from a backup. Writes the node's folder and certificate, and a certificate
+//! for the admin.
 //!
 //! ```text
 //! out/         root.key                                     the key provider's file, as it was given
@@ -73,8 +74,8 @@ pub struct MergeReport {
     pub records: u64,
     pub verdicts: Vec<MergeVerdict>,
     pub refused: Vec<RejectedRecord>,
-    /// The number of tenants in the backup about which nothing is known from agents: no record mentions the tenant, and
-    /// no agent of its group supplied records.
+    /// The number of tenants in the backup that the agents' records do not cover. A tenant is counted if no record
+    /// mentions it, and no agent of its group supplied records.
     pub unsaid: u64,
 }
 
@@ -206,7 +207,8 @@ fn restore_state(
     Ok(restored)
 }
 
-/// Writes the backup's changes, and those of the restore itself, to the new archive, and flushes it.
+/// Writes the backup's changes to the new archive, followed by the changes that the restore itself made. Then flushes
+/// the archive.
 fn fill_archive(
     data_dir: &Path,
     sealer: &reeve_storage::envelope::EnvelopeKey,

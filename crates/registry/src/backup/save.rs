@@ -1,4 +1,4 @@
-//! Writes a backup: State at one revision, and everything that the archive holds up to it.
+//! Writes a backup, which holds the State at one revision and all archived changes up to that revision.
 
 use std::io::{self, Write};
 use std::time::SystemTime;
@@ -27,7 +27,8 @@ const BLOCK_BYTES: usize = 512 << 10;
 pub(super) struct KeyFrame {
     pub(super) format: u32,
     pub(super) key: Sealed,
-    /// The key ring with the root key that wraps `key`. Omitted until the cluster's keys are first changed.
+    /// The key ring that contains the root key with which `key` is wrapped. Omitted if the cluster's keys have never
+    /// been changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ring: Option<std::sync::Arc<reeve_domain::cluster::keys::Ring>>,
 }

@@ -1,6 +1,6 @@
-//! Takes scheduled backups, on the leader only, so that one runs at a time.
+//! Takes scheduled backups. Only the leader takes them, so that only one backup runs at a time.
 //!
-//! The stored backups determine when the next is due, so a new leader continues the schedule.
+//! The time of the next backup is computed from the backups in the store, so a new leader continues the same schedule.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -27,11 +27,12 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const POLLS_PER_PERIOD: u32 = 4;
 /// After failures, the interval between checks grows by at most this factor.
 const PAUSE_MAX: u32 = 4;
-/// The first pause of a node that has not listed the store since it started. It doubles with each failure.
+/// The initial pause between checks, used until the node has listed the store for the first time. The pause doubles
+/// with each failure.
 const STARTUP_PAUSE: Duration = Duration::from_millis(500);
-/// How far in the future a stored backup may be dated before that is an error.
+/// A stored backup that is dated further than this in the future is reported as an error.
 const AHEAD_MAX_MS: u64 = 3_600_000;
-/// The timeout of a proposal. The next round proposes again.
+/// The timeout for proposing a backup's audit record. After a timeout, the next round tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a scheduled backup failed.
@@ -99,7 +100,8 @@ fn pause(poll_interval: Duration, failed: u32) -> Duration {
     poll_interval * failed.clamp(1, PAUSE_MAX)
 }
 
-/// A shorter pause for a node that has just started: it may still be replaying its log, or the store may be starting.
+/// The pause for a node that has just started. It is shorter, because early failures are often brief: the node may
+/// still be replaying its log, or the store may be starting.
 fn startup_pause(poll_interval: Duration, failed: u32) -> Duration {
     let doubled = STARTUP_PAUSE.saturating_mul(2_u32.saturating_pow(failed));
     doubled.min(pause(poll_interval, failed))
@@ -175,7 +177,8 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     Ok(())
 }
 
-/// Refuses a backup dated in the future. A node with a wrong clock can write one, and it would block later backups.
+/// Fails if the newest backup is dated in the future. A node with a wrong clock can write such a backup, and no
+/// further backup would be due until after that date.
 fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     match newest {
         Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(StoreError::new(
@@ -190,8 +193,8 @@ fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     }
 }
 
-/// Exports the time of the newest backup. That time is the start of the backup's period (its `Slot`), because the
-/// backup is sure to hold everything before then.
+/// Sets the metric for the time of the newest backup. The metric shows the start of the backup's period (its `Slot`),
+/// because the backup is certain to hold every change made before that time.
 fn tell(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     node.metrics.backup_last_success.set((newest / 1_000) as i64);

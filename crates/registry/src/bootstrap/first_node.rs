@@ -46,8 +46,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Computes the checksum as `cluster init` does: over all fields, then every region's name and display name. A zero
-    /// byte follows each value.
+    /// Computes the checksum in the same way as `cluster init`. It covers the single-valued fields, and then every
+    /// region's name and display name. A zero byte follows each value.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [
@@ -69,7 +69,7 @@ impl Bootstrap {
     }
 }
 
-/// Text that is wiped when dropped.
+/// Deserializes a string that is wiped from memory when dropped.
 fn wiped<'de, D: Deserializer<'de>>(from: D) -> Result<Zeroizing<String>, D::Error> {
     String::deserialize(from).map(Zeroizing::new)
 }
@@ -87,7 +87,7 @@ pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("bootstrap.json")
 }
 
-/// Reads the bootstrap file. Only a first node has one, and only until the cluster is created.
+/// Reads the bootstrap file. The file exists only on a cluster's first node, and only until the cluster is created.
 pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     let path = path(data_dir);
     if !path.exists() {
@@ -107,8 +107,8 @@ pub fn read(data_dir: &Path) -> anyhow::Result<Option<Bootstrap>> {
     Ok(Some(read))
 }
 
-/// Creates the cluster, then wipes the bootstrap file. The file holds the issuing CA's key in plain text, and the State
-/// now has that key encrypted.
+/// Creates the cluster, then wipes the bootstrap file, because the file holds the issuing CA's key in plain text. From
+/// then on, the State holds that key in encrypted form.
 pub async fn found(
     consensus: &Consensus,
     root: &dyn KeyProvider,

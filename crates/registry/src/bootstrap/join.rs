@@ -1,5 +1,5 @@
-//! Trades a join token for a new node's first certificate, at any member of the cluster. The token also pins the CA
-//! that the member's TLS certificate must come from.
+//! Joins a new node to the cluster. The node sends a join token to any existing node, and receives its first
+//! certificate. The token also pins the CA that must have issued the existing node's TLS certificate.
 //!
 //! A node that rejoins under a new id authenticates with its old certificate instead.
 //!
@@ -36,11 +36,11 @@ pub const REQUEST: [&str; 2] = ["join.key", "join.csr"];
 /// The result of a join.
 pub struct JoinOutcome {
     pub id: u64,
-    /// The ids of the cluster's members at that time.
+    /// The ids of the cluster's members at the time of the join.
     pub roll: Vec<u64>,
 }
 
-/// Runs the checks that need no other node.
+/// Checks the join token's format and the seed settings, without contacting another node.
 pub fn check(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     read_token(config, token_file).map(drop)
 }
@@ -83,8 +83,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<JoinOutc
 
 /// Like `join`, but `accept` may reject the new id before anything from the response is saved.
 ///
-/// With `former`, the node authenticates with its old certificate, uses a token that it generated itself, and gives up
-/// its old id.
+/// If `former` is given, the node authenticates with that old certificate, and gives up its old id. In that case the
+/// node has generated the token itself.
 pub async fn join_if(
     config: &Config,
     token_file: &Path,
@@ -185,7 +185,7 @@ fn request(data_dir: &Path) -> anyhow::Result<KeyRequest> {
 }
 
 /// Loads an earlier attempt's key and signing request, and checks that they match. With a mismatched pair, the join
-/// would waste a token and a node id.
+/// would use up a token and a node id for a certificate that does not work with the key.
 fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     let damaged = |path: &Path| {
         format!("{} is damaged; remove it, and run the same command again with another token", path.display())
@@ -200,7 +200,7 @@ fn shown(key: &Path, csr: &Path) -> anyhow::Result<KeyRequest> {
     Ok(KeyRequest { key_pem, csr_pem })
 }
 
-/// Whether a signing request contains this key's public key.
+/// Whether a signing request contains the public key that belongs to this private key.
 fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
     let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())?;
     let key = PrivatePkcs8KeyDer::from_pem_slice(key_pem.as_bytes())?;

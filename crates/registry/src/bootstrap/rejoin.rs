@@ -1,12 +1,13 @@
-//! Quarantines the data of a node that can no longer trust it, and joins again under a new node id.
+//! Recovers a node whose data can no longer be trusted. Moves the data to a quarantine folder, and joins the cluster
+//! again under a new node id.
 //!
 //! ```text
 //! lock ─► write rejoin.json ─► move all data to quarantine-<time> ─► join ─► save the new id in rejoin.json
 //!                                                                             └─► add the old id to former_ids.json
 //! ```
-//! The old id is never used again, because its Raft votes and acknowledgements may have been lost. The old certificate
-//! is still trusted: the other nodes accept it instead of a join token, and then remove the old id. If any step is
-//! interrupted, running the same command again continues from there.
+//! The old id is never used again, because the node may have forgotten Raft votes and acknowledgements that it sent
+//! under that id. The old certificate is still trusted: the other nodes accept it instead of a join token, and then
+//! remove the old id. If any step is interrupted, running the same command again continues from that step.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -34,7 +35,7 @@ const QUARANTINE: &str = "quarantine-";
 const BALLAST: &str = "ballast";
 /// The names of the old certificate and key in the quarantine.
 const IDENTITY: [&str; 2] = ["identity.crt", "identity.key"];
-/// The file with the token that this node generates if the operator gives none.
+/// The file with the token that this node generates if the operator gives no token.
 const TOKEN: &str = "rejoin.token";
 const MAKE_TOKEN: &str =
     "create a token with `reeve cluster join-token --role node`, and run `rejoin` with --token-file";
@@ -45,12 +46,12 @@ struct RejoinProgress {
     was: Option<u64>,
     quarantine: String,
     former: BTreeSet<u64>,
-    /// The new id, once it is known. Only this field proves that the rejoin got an id: the `node_id` file may be left
-    /// from before.
+    /// The new id, once it is known. Only this field proves that the rejoin got an id, because the `node_id` file may
+    /// still hold the old id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<u64>,
-    /// The checksum of all other fields, so that the operator is never told to remove the wrong node. Older releases
-    /// wrote none.
+    /// The checksum of all other fields. The command may ask the operator to remove the ids in this file from the
+    /// cluster, so a damaged id could get the wrong node removed. Older releases wrote no checksum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc32c: Option<u32>,
 }
@@ -67,8 +68,8 @@ impl RejoinProgress {
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
-    /// Records the new id, and refuses a former one. The cluster answers a used token with its original response, so
-    /// repeating an old join request would return the old id.
+    /// Records the new id. Refuses an id that this node had before. That can happen if an old join request is
+    /// repeated, because the cluster then returns its original response, which contains the old id.
     fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
@@ -114,8 +115,9 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
         None => Some(former_identity(config, begun.as_ref())?),
     };
-    // Move nothing unless the other nodes have a quorum, because this folder might otherwise be needed to recover the
-    // cluster. With a token the check is skipped, since creating the token needed a quorum.
+    // Before moving any data, check that the other nodes have a quorum. If they do not, this folder may be needed to
+    // recover the cluster. The check is skipped if the operator gave a token, because creating the token needed a
+    // quorum.
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
@@ -195,7 +197,8 @@ pub fn check(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses key files inside the data folder, because all of it is quarantined and may be deleted later.
+/// Fails if a key or certificate file is inside the data folder. Everything in that folder is quarantined, and may be
+/// deleted later.
 fn check_keys_apart(config: &Config) -> anyhow::Result<()> {
     let identity = &config.identity;
     let needed = [&identity.cert, &identity.key, &identity.ca, &config.keys.path];
@@ -273,7 +276,7 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
             warn!(%error, file = %file.display(), "cannot keep a copy of the old certificate or key");
         }
     }
-    // Do not reuse a join request that the old node left.
+    // Move away any join request and token that are left from before this rejoin, so that they are not reused.
     for name in join::REQUEST.into_iter().chain([TOKEN]) {
         let left_over = data_dir.join(name);
         if left_over.exists() {
@@ -304,7 +307,8 @@ fn set_aside(data_dir: &Path, aside: &Path, is_new: bool) -> anyhow::Result<()> 
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Keep a request that was already sent, and send it again: the token cannot be used with a different request.
+        // If this rejoin was interrupted, keep its token and request so that they are sent again. The cluster may
+        // have already accepted the token, and would then refuse it with a different request.
         let is_request = !is_new && (name == TOKEN || join::REQUEST.contains(&name.as_str()));
         let is_kept = name == NOTE || name == Consensus::LOCK || name.starts_with(QUARANTINE) || is_request;
         if is_kept {
@@ -365,7 +369,7 @@ mod tests {
         let kept = ["archive", "durable.json", "join.key", "node.key", "node_id", "owner.json", "wal"];
         assert_eq!(names(&aside), set(&kept));
 
-        // When an interrupted rejoin continues, a request that was already sent stays.
+        // When an interrupted rejoin continues, its join request stays in the data folder.
         fs::write(data.join("join.key"), "shown").unwrap();
         fs::write(data.join("stray"), "").unwrap();
         set_aside(data, &aside, false).unwrap();

@@ -8,19 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 
-/// The lifetimes of certificates and sessions. Use the same on every node.
+/// The lifetimes of certificates and sessions. Use the same settings on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Access {
     /// How long a person's certificate stays valid after their last command, 1 hour to 365 days.
     pub person_idle_ms: u64,
-    /// The lifetime of agents' and services' certificates, 30 s to 7 days. Below 6 hours, which is for tests, they are
-    /// renewed continually.
+    /// The lifetime of agents' and services' certificates, 30 s to 7 days. A lifetime below 6 hours is meant for
+    /// tests, because such certificates are renewed continually.
     pub certificate_lifetime_ms: u64,
-    /// The lifetime of the next issuing CA, which renews itself at half of it. 20 s to 5 years; below a year is for tests.
+    /// The lifetime of the next issuing CA, 20 s to 5 years. The registry renews the CA halfway through its lifetime.
+    /// A lifetime below a year is meant for tests.
     pub issuing_ca_lifetime_ms: u64,
-    /// How often nodes, agents and services check whether the CA has changed, 0.2 s to 10 minutes. A stage of a rotation
-    /// lasts at least twice as long.
+    /// How often nodes, agents and services check whether the CA has changed, 0.2 s to 10 minutes. Each stage of a CA
+    /// rotation lasts at least twice this interval.
     pub ca_check_interval_ms: u64,
     /// How long a browser session lasts without use, 1 minute to 7 days.
     pub session_idle_ms: u64,

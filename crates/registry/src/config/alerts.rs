@@ -8,12 +8,12 @@ use url::Url;
 
 use super::Error;
 
-/// The webhook that the leader notifies when an alert is raised or resolved. Use the same on every node.
+/// The webhook that the leader notifies when an alert is raised or resolved. Use the same settings on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Alerts {
-    /// The webhook's URL. Plain HTTP is allowed only on loopback. It may contain a key, and is never printed.
-    /// Empty: no notifications.
+    /// The webhook's URL. Plain HTTP is allowed only on loopback. The URL is never printed, because it may contain a
+    /// key. Empty: no notifications.
     pub webhook: String,
     /// A PEM file with the only CAs to trust for the webhook. Empty: the default CAs.
     pub ca_file: PathBuf,
@@ -21,10 +21,10 @@ pub struct Alerts {
     pub token_file: PathBuf,
     /// The timeout of a delivery that makes no progress, 100 ms to 60 s. The delivery is retried.
     pub patience_ms: u64,
-    /// The URL of the folder with the runbooks, which has a page `NAME.md` for each alert. Empty: the
-    /// console's runbooks, or without a console the path `docs/runbooks/NAME.md`.
+    /// The URL of a folder that has a runbook page `NAME.md` for each alert. Empty: alerts link to the console's
+    /// runbooks, or to the path `docs/runbooks/NAME.md` if there is no console.
     pub runbooks: String,
-    /// Whether notifications name tenants by their slugs. `false`: only by their ids.
+    /// Whether notifications name tenants by their slugs. If `false`, they contain only the tenants' ids.
     pub tenant_slugs: bool,
 }
 

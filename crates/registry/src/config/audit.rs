@@ -9,12 +9,13 @@ use url::Url;
 
 use super::Error;
 
-/// Where audit records are kept and sent. Use the same on every node.
+/// Where audit records are kept and sent. Use the same settings on every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Audit {
-    /// The name of the backup store that holds audit records, except PostgreSQL's in regions that have their own. Every
-    /// node must be able to reach it. Empty: the one in use, which at first is the oldest.
+    /// The name of the backup store that holds audit records. Every node must be able to reach this store. A region
+    /// that has its own audit store keeps its PostgreSQL records there instead. Empty: the store that is already in
+    /// use, or else the oldest backup store.
     pub store: String,
     /// Forwarding of both audit logs to a SIEM.
     pub forward: Forward,

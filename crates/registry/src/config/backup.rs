@@ -72,5 +72,5 @@ impl Backup {
     }
 }
 
-/// Keeps the number of objects within what one listing of the store reads.
+/// The upper limit for `keep`. Each backup takes two objects, and listing the store fails if it holds too many objects.
 const KEEP_MAX: usize = 4_000;

@@ -8,7 +8,7 @@ use super::{Backup, Config, Error};
 
 const ENV_PREFIX: &str = "REEVE_REGISTRY_";
 
-/// Reads and checks all layers.
+/// Reads the settings from the file, the environment and the flags, and validates the result.
 pub fn load(
     file: &Path,
     env: impl IntoIterator<Item = (String, String)>,

@@ -1,5 +1,5 @@
 //! Limits on a node's connections, calls and rates.
-//! docs/reference/limits.md says what to do when one is reached.
+//! docs/reference/limits.md explains what to do when a limit is reached.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Connections to the API port. Lowered to the open file limit minus 1024.
+    /// Connections to the API port. The node caps this value at its open file limit minus 1024.
     pub connections: usize,
     /// Connections from one address. An IPv6 /64 counts as one address.
     pub connections_per_address: usize,
@@ -22,33 +22,33 @@ pub struct Limits {
     pub connections_per_principal: usize,
     /// Connections without a client certificate, such as joins and health checks.
     pub connections_nameless: usize,
-    /// Connections without a client certificate from one address.
+    /// Connections from one address that have no client certificate.
     pub connections_nameless_per_address: usize,
-    /// Connections that have not started a TLS handshake. Beyond this, the oldest is closed.
+    /// Connections that have not started a TLS handshake. Above this limit, the oldest such connection is closed.
     pub connections_silent: usize,
-    /// TLS handshakes being processed, not counting those that wait for the client. Others queue.
+    /// TLS handshakes being processed, not counting those that wait for the client. Further handshakes wait in a queue.
     pub handshakes: usize,
     /// TLS handshakes being processed for one address.
     pub handshakes_per_address: usize,
     /// The timeout of a TLS handshake, including its time in the queue.
     pub handshake_ms: u64,
-    /// Calls and streams on one connection. The client queues any more.
+    /// Calls and streams on one connection. Above this limit, the client queues further calls.
     pub streams_per_connection: u32,
     /// Calls in progress, excluding streams. A call counts until its response has been sent.
     pub calls: usize,
-    /// Calls in progress of one identity.
+    /// Concurrent calls from one identity.
     pub calls_per_principal: usize,
-    /// Calls with a join token in progress.
+    /// Concurrent calls that use a join token.
     pub joins: usize,
-    /// Calls with a join token in progress from one address.
+    /// Concurrent calls from one address that use a join token.
     pub joins_per_address: usize,
     /// Health and reflection calls in progress.
     pub probes: usize,
-    /// Health and reflection calls in progress of one identity, or of one address without a certificate.
+    /// Concurrent health and reflection calls from one identity. Callers without a certificate are counted by address.
     pub probes_per_caller: usize,
-    /// Certificate renewals of agents and nodes in progress.
+    /// Concurrent certificate renewals by agents and nodes.
     pub renewals: usize,
-    /// Certificate renewals in progress of one agent or node.
+    /// Concurrent certificate renewals by one agent or node.
     pub renewals_per_principal: usize,
     /// The maximum size of a request.
     pub request_bytes: usize,
@@ -58,25 +58,27 @@ pub struct Limits {
     pub request_bytes_total: usize,
     /// The total size of one identity's requests in progress.
     pub request_bytes_per_principal: usize,
-    /// The total size of agents' session messages and of renewals, counted apart from other requests.
+    /// The total size of agents' session messages and of certificate renewal requests. They are counted separately
+    /// from other requests.
     pub request_bytes_agents: usize,
-    /// The timeout for receiving a request after its headers.
+    /// The timeout for receiving a request's body, counted from the arrival of its headers.
     pub request_ms: u64,
     /// The total size of unsent responses over 16 KiB.
     pub answer_bytes_total: usize,
     /// The total size of one identity's unsent responses over 16 KiB.
     pub answer_bytes_per_principal: usize,
-    /// The timeout for sending a response. Within twice this time, the connection is closed.
+    /// The timeout for sending a response. If the client does not read the response, the connection is closed after at
+    /// most twice this time.
     pub answer_ms: u64,
-    /// Open watches and `WaitOperation`, `SaveSnapshot` and `TailRecords` calls.
+    /// Open long-running calls: watches, `WaitOperation`, `SaveSnapshot` and `TailRecords`.
     pub streams: usize,
-    /// Open watches and other such calls of one identity.
+    /// Open watches and other long-running calls from one identity.
     pub streams_per_principal: usize,
     /// Agents' sessions.
     pub sessions: usize,
     /// Sessions of one agent, including those that are closing.
     pub sessions_per_agent: usize,
-    /// Watches that are receiving their initial listing. Others queue.
+    /// Watches that are receiving their initial listing. Further watches wait in a queue.
     pub listings: usize,
     /// Watches of one identity that are receiving their initial listing.
     pub listings_per_principal: usize,
@@ -104,7 +106,7 @@ pub struct Rates {
     pub write: Rate,
     /// Credential and access calls, per identity.
     pub secret: Rate,
-    /// Calls with a join token, sign-in calls, and calls with an unknown API token or session, per address.
+    /// Calls per address that use a join token, sign in, or present an unknown API token or session.
     pub join: Rate,
 }
 

@@ -49,7 +49,7 @@ impl Cause {
         }
     }
 
-    /// What to do about it.
+    /// Advice to the operator on how to fix this kind of failure.
     pub fn fix(self) -> &'static str {
         match self {
             Cause::Store(reason) => fix_for_store(reason),
@@ -78,13 +78,13 @@ fn fix_for_store(reason: Reason) -> &'static str {
         Reason::Denied => "allow this key to list, read, write and delete under the prefix",
         Reason::ClockSkew => "set this machine's clock (NTP)",
         Reason::Busy => "check the store; the backup will be retried",
-        Reason::Full => "free space in the store, or raise its quota",
+        Reason::Full => "free up space in the store, or raise its quota",
         Reason::Credentials => {
             "set backup.s3.access_key_file and secret_key_file (mode 0600), or AWS_ACCESS_KEY_ID and \
              AWS_SECRET_ACCESS_KEY; with backup.s3.instance_role, attach a role to the instance"
         }
         Reason::Settings => "correct the [backup] settings, and restart the node",
-        Reason::Folder => "mount the folder, free space in it, and make it writable for the node's user",
+        Reason::Folder => "mount the folder, free up space in it, and make it writable for the node's user",
         Reason::Damaged => {
             "check the store's disks and this node's memory and archive; the backup will be retried"
         }

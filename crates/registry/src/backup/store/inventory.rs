@@ -1,4 +1,4 @@
-//! Lists a cluster's backups, applies retention, and deletes what failed uploads left.
+//! Lists a cluster's backups, applies retention, and deletes the remains of failed uploads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,14 @@ use super::{BackupStore, BackupStoreError, Slot};
 
 /// The maximum number of objects that one cluster may have in the store. The listing fails if it finds more.
 const OBJECTS_MAX: usize = 10_000;
-/// The most objects deleted in one round. The next round continues.
+/// The maximum number of objects to delete in one round. The rest are left for later rounds.
 const GONE_MAX: usize = 100;
 
 /// This cluster's objects in the store.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// The complete backups, newest first. Each lists its completion marker before its file.
+    /// The complete backups, newest first, each with its object names. The name of the completion marker comes before
+    /// the name of the file.
     kept: Vec<(Slot, Vec<String>)>,
     /// Files without a marker, and markers without a file.
     loose: Vec<(Slot, String)>,
@@ -60,8 +61,8 @@ impl BackupStore {
             let files: Vec<_> = found.iter().filter(|(_, o)| **o == ObjectKind::File(slot)).collect();
             let name = match files.as_slice() {
                 [] => None,
-                // If a slot has only one file, the marker must name that file. So the marker is read only if there are
-                // several.
+                // If a slot has only one file, the marker must name that file. So the marker is read only if the slot
+                // has several files.
                 [(only, _)] => Some((*only).clone()),
                 _ => self.marked(slot).await?.map(|mark| mark.file),
             };
@@ -131,9 +132,11 @@ impl Inventory {
         self.kept.len()
     }
 
-    /// The objects to delete, in order. First come expired backups: those that are not among the newest `keep`, or
-    /// whose slot is before `oldest`. The newest backup never expires. Then come the remains of incomplete backups, up
-    /// to the slot of the newest complete backup.
+    /// The objects to delete, in order: first the expired backups, then the remains of incomplete backups.
+    ///
+    /// A backup has expired if it is not among the `keep` newest backups, or if its slot is before `oldest`. The
+    /// newest backup never expires. Remains are not deleted if their slot is later than the slot of the newest
+    /// complete backup.
     fn surplus(&self, keep: usize, oldest: Slot) -> Vec<String> {
         let Some(newest) = self.newest() else {
             return Vec::new();

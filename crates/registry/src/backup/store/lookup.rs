@@ -1,5 +1,5 @@
-//! Finds, verifies and downloads a backup without a running node. The URL names either a backup, or a prefix whose
-//! newest backup is used.
+//! Finds, verifies and downloads a backup without a running node. The URL names either a backup or a prefix. For a
+//! prefix, the newest backup under it is used.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -58,12 +58,12 @@ impl StoredBackup {
         Ok(StoredBackup { path: store.path(&mark.file), store, mark: Some(mark) })
     }
 
-    /// Its name in the store.
+    /// The backup's name in the store.
     pub fn name(&self) -> &str {
         self.path.filename().unwrap_or_default()
     }
 
-    /// The SHA-256 in its completion marker.
+    /// The SHA-256 in the backup's completion marker.
     pub fn sum(&self) -> Option<&str> {
         self.mark.as_ref().map(|mark| mark.sha256.as_str())
     }

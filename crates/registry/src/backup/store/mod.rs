@@ -7,7 +7,7 @@
 //! ```text
 //! write <file> under a unique name ─► read back, verify ─► create <slot>.kept if absent ─► delete old backups
 //! ```
-//! What a crashed node left unfinished is deleted once its slot, or a later one, has a complete backup.
+//! If a node crashes, its unfinished backup is deleted once the same slot or a later slot has a complete backup.
 
 pub mod diagnosis;
 mod inventory;
@@ -94,7 +94,7 @@ impl From<object_store::Error> for BackupStoreError {
 }
 
 impl BackupStoreError {
-    /// What the operator is shown.
+    /// The cause and description of this error, to show to the operator.
     pub fn diagnosis(&self) -> Diagnosis {
         let cause = match self {
             BackupStoreError::Store(error) => return error.clone().into(),
@@ -157,7 +157,8 @@ impl BackupStore {
             saved_ms: header.saved_ms,
             node: header.node,
         };
-        // After an error, the marker may or may not exist. Keep the file; a later cleanup deletes it if it is unmarked.
+        // If `mark` fails, the marker may still have been created, so the file is kept. A later cleanup deletes the
+        // file if no marker names it.
         match self.mark(slot, &mark).await? {
             true => Ok(SlotOutcome::Ours(name)),
             false => {

@@ -1,9 +1,9 @@
 //! Formats and parses the names of backup objects. Objects with other names are never touched.
 //!
 //! ```text
-//! <cluster>-<id>-<slot>-r<revision>-n<node>-<random>.snapshot     a backup; it counts once a marker names it
+//! <cluster>-<id>-<slot>-r<revision>-n<node>-<random>.snapshot     a backup; complete once a marker names it
 //! <cluster>-<id>-<slot>.kept                                      the completion marker; one for each slot
-//! <cluster>-<8 letters of id>-<saved>-r<revision>.snapshot        an older format, which counts without a marker
+//! <cluster>-<8 letters of id>-<saved>-r<revision>.snapshot        an older format; complete without a marker
 //! ```
 
 use super::Slot;
@@ -13,7 +13,7 @@ const MARK: &str = ".kept";
 const EARLIER_ID: usize = 8;
 const EARLIER_PART: &str = ".snapshot.part";
 
-/// The kind of object that a name stands for.
+/// The kind of an object, as parsed from its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     File(Slot),
@@ -66,7 +66,8 @@ impl ObjectNames {
     }
 }
 
-/// Parses the name of any cluster's marker. A restore uses it to find the newest backup without knowing the cluster.
+/// Parses the name of any cluster's marker. A restore uses this function to find the newest backup without knowing the
+/// cluster.
 pub fn mark_of_any(name: &str) -> Option<(String, Slot)> {
     let (cluster, at) = name.strip_suffix(MARK)?.rsplit_once('-')?;
     Some((cluster.to_owned(), slot(at)?))

@@ -1,4 +1,5 @@
-//! A small registry without a node: State, the changes that led to it, and a backup of both.
+//! A small registry for tests that run no node. It holds a State and the changes that produced the State, and can
+//! write a backup of both.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! A folder as the backup store.
+//! Tests that use a folder as the backup store.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +18,7 @@ pub(super) fn names(folder: &Path) -> BTreeSet<String> {
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// Stores a backup as `node`. With `lost`, the archive ends early, so the backup fails.
+/// Stores a backup as `node`. If `lost` is set, the archived changes are left out, so the backup fails verification.
 pub(super) async fn keep(
     store: &BackupStore,
     slot: u64,
@@ -82,7 +82,7 @@ async fn retention_keeps_the_newest_backups_and_ignores_foreign_objects() {
 
     let seen = store.inventory().await.unwrap();
     assert_eq!((seen.newest(), seen.kept()), (Some(Slot(1_000_000_030_000)), 3));
-    // Three objects are deleted: the older release's two, and the unmarked file of a node that crashed.
+    // Three objects are deleted: the two files from the older release, and the unmarked file of a node that crashed.
     assert_eq!(store.tidy(&seen, 2, Slot(0)).await.unwrap(), 3);
     assert_eq!(store.sweep_uploads(&seen).await.unwrap(), 1);
     let left = names(&folder);
@@ -90,7 +90,7 @@ async fn retention_keeps_the_newest_backups_and_ignores_foreign_objects() {
     assert_eq!(gone, [earlier.to_owned(), format!("{earlier}.part")]);
     assert_eq!(left.iter().filter(|name| name.contains(ID)).count(), 4, "{left:?}");
 
-    // The age limit deletes all but the newest backup, however old that one is.
+    // Every backup is past the age limit, but the newest backup is still kept.
     let seen = store.inventory().await.unwrap();
     assert_eq!(store.tidy(&seen, 9, Slot(u64::MAX)).await.unwrap(), 2);
     assert_eq!(newest(&store).await, Some(Slot(1_000_000_030_000)));

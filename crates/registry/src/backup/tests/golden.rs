@@ -45,7 +45,8 @@ async fn every_format_verifies_and_a_supported_cluster_version_restores() {
         admin: "vera".into(),
         records: None,
     };
-    // The file holds a cluster at version 1. The CLI's `last_release` tests restore a backup that a release wrote.
+    // The golden file holds a cluster at version 1, which this release refuses to restore. Restoring a backup from a
+    // real release is covered by the CLI's `last_release` tests.
     let refused = restore(&order).await.unwrap_err().to_string();
     assert!(refused.contains("this cluster is at version 1,"), "{refused}");
 

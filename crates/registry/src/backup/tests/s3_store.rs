@@ -1,4 +1,5 @@
-//! An S3 bucket as the backup store, on a real server over TLS that checks signatures and injects faults.
+//! Tests that use an S3 bucket as the backup store. The test server uses TLS, checks request signatures, and can
+//! inject faults.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -81,7 +82,8 @@ async fn a_backup_in_a_bucket_reads_back_intact() {
     let source = format!("{URL}/hospital-0123456789-{SECOND}.kept");
     let source = StoredBackup::find(&source, &settings(&server)).await.unwrap();
     let report = source.verify(Some(Arc::new(key()))).await.unwrap();
-    // Each fixture has new keys, so the State hashes differ. `verify` has already checked the hash against the State.
+    // The State hash is not compared here, because each fixture has new keys and therefore a different hash. `verify`
+    // has already checked the header's hash against the State in the backup.
     let (world, header) = (TestRegistry::busy().state, report.inside.unwrap().header);
     assert_eq!(
         (header.revision, header.tenants, header.cluster_id),
@@ -305,7 +307,7 @@ async fn a_large_backup_uses_multipart_and_leaves_no_open_upload() {
 }
 
 #[tokio::test]
-async fn the_next_node_aborts_a_crashed_nodes_upload() {
+async fn the_next_node_aborts_the_upload_of_a_crashed_node() {
     let server = server().await;
     server.fail(Rule::each("PUT", "partNumber=2", Fault::Stall { after: 1_000 }));
     let dying = open(&server);
@@ -347,7 +349,7 @@ async fn a_flipped_bit_in_the_store_is_detected() {
         let error = source.verify(None).await.unwrap_err();
         assert_eq!(error.diagnosis().cause, Cause::Store(Reason::Damaged), "{error}");
     }
-    // Replacing the file with another valid backup is detected by the marker's checksum.
+    // If the file is replaced with another valid backup, it does not match the checksum in the marker.
     std::fs::write(&path, TestRegistry::busy().save()).unwrap();
     let source = StoredBackup::find(URL, &settings(&server)).await.unwrap();
     let error = source.verify(Some(Arc::new(key()))).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! Routes a unary call to a handler of its own, outside tonic's generated service. Such a handler can choose its
-//! response type.
+//! Routes a unary RPC to a dedicated handler instead of tonic's generated service. Unlike a generated method, such a
+//! handler can choose its response type.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 pub(super) trait UnaryHandler: Send + Sync + 'static {
     const RPC: Rpc;
     type Asked: Message + Default + 'static;
-    /// Must encode as the RPC's response message.
+    /// The response type. It must have the same wire format as the RPC's response message.
     type Answer: Message + 'static;
 
     async fn answer(self: Arc<Self>, request: Request<Self::Asked>)

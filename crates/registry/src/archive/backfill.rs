@@ -1,4 +1,5 @@
-//! Fetches from peers the ranges that this node's archive lacks after a snapshot install or a quarantine.
+//! Fills gaps in this node's archive by fetching the missing revisions from peers. A gap appears, for example, when
+//! the node installs a snapshot or quarantines a damaged archive.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Fetches part of the first gap from any peer. Returns false if there is no gap, no peer has it, or the write fails.
+/// Fetches part of the first gap from any peer. Returns false if there is no gap, if no peer has the missing
+/// revisions, or if the write fails.
 async fn fill_once(node: &NodeContext) -> bool {
     let archive = node.archive.clone();
     let Ok(Ok(Some((from, to)))) = tokio::task::spawn_blocking(move || archive.wanted()).await else {

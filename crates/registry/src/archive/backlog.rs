@@ -8,20 +8,22 @@ use std::time::{Duration, Instant};
 
 use super::coverage::Coverage;
 
-/// How long a shard's index entries collect in memory. After a crash, the blocks of those entries are appended to the
-/// block file again.
+/// How long a shard's index entries are kept in memory before they are written. If a crash loses the entries, their
+/// changes are replayed, which appends their blocks to the block file a second time.
 pub(super) const GATHERING: Duration = Duration::from_secs(2);
-/// The most index entries kept in memory. Each takes about 50 bytes, or 300 if it is the only one of its shard.
+/// The maximum number of index entries in memory. An entry takes about 50 bytes, or 300 if its shard has no other
+/// pending entry.
 const RECORDS_MAX: usize = 32_768;
 
 /// A write whose index entries are not on disk yet.
 pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
-    /// The shards that had no pending entries before this write. Any other shard is listed by an earlier write, and its
-    /// new entries go to disk with that one.
+    /// The shards that got their first pending entry from this write. A shard that already had pending entries is
+    /// listed by an earlier write. All of that shard's entries go to disk when the earlier write is handled.
     pub shards: Vec<String>,
-    /// The record of which revisions the archive holds. It is stored once these shards' entries are written.
+    /// The revisions that the archive holds after this write. This coverage is stored only after the entries of
+    /// `shards` are written.
     pub known: Coverage,
 }
 

@@ -4,7 +4,7 @@ use reeve_codec::archive as codec;
 
 use super::{ArchiveError, Change};
 
-/// The size at which a new block is started. Reading one record decrypts its whole block, so blocks stay small.
+/// The size at which a new block is started. It is small, because reading one record decrypts the record's whole block.
 const BYTES_MAX: usize = 6 << 10;
 
 /// The encoded changes of consecutive revisions, concatenated. A block is the unit of encryption.

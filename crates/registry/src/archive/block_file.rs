@@ -1,9 +1,11 @@
-//! The append-only file of blocks. Each block is written once, and the store records its extent.
+//! The append-only file of blocks. Each block is written once, and the store records the block's extent (its offset
+//! and length).
 //!
 //! ```text
 //! append ─► write at the end ─► fdatasync ─► return the extent for the store to record
 //! ```
-//! An extent therefore never points to bytes that a power cut can lose. Bytes that no extent points to are never read.
+//! A block is synced before its extent is recorded, so an extent never points to bytes that a power cut can lose. The
+//! file is read only through extents, so any other bytes in it are ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -28,8 +30,8 @@ impl Extent {
         [&self.offset.to_be_bytes()[..], &self.len.to_be_bytes()].concat()
     }
 
-    /// Returns `None` if `bytes` is a block that is stored inline in sled. Such a block is always longer than the 12
-    /// bytes of an extent.
+    /// Parses a value from sled, which is either an extent or a block that is stored inline. Returns `None` for an
+    /// inline block, which is always longer than the 12 bytes of an extent.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
         let (offset, len) = bytes.split_first_chunk()?;
         Some(Extent { offset: u64::from_be_bytes(*offset), len: u32::from_be_bytes(len.try_into().ok()?) })
@@ -41,7 +43,8 @@ pub(super) struct BlockFile {
     dir: PathBuf,
     file: File,
     end: AtomicU64,
-    /// A write or sync failed with a disk error. A later sync could succeed without the data being on disk.
+    /// Set when a write or sync has failed with a disk error. All later appends then fail, because a later sync could
+    /// succeed although the data is not on disk.
     has_failed: AtomicBool,
 }
 
@@ -154,7 +157,7 @@ mod tests {
         file.file = real;
         assert_eq!(file.append(&[vec![2]]).unwrap(), [Extent { offset: 0, len: 1 }]);
 
-        // Reading or writing an unmapped address through this file fails with EIO.
+        // Simulate a failing disk. In `/proc/self/mem`, reading or writing an unmapped address fails with EIO.
         let failing = File::options().read(true).write(true).open("/proc/self/mem").unwrap();
         let real = std::mem::replace(&mut file.file, failing);
         assert!(files::has_failed(&file.append(&[vec![3]]).unwrap_err()));

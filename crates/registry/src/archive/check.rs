@@ -10,27 +10,27 @@ use reeve_domain::digest::Hash;
 use super::store::Store;
 use super::{ArchiveError, Change};
 
-/// The blocks checked in one step. Writes to the archive wait for at most one step.
+/// How many blocks one step of a check reads. Writes to the archive wait for at most one step.
 const BLOCKS_AT_ONCE: usize = 8;
 
-/// The progress of a check. Start with the default, and repeat until `is_done`.
+/// The progress of a check. Start with the default cursor, and call `Archive::check` until `is_done` is set.
 #[derive(Clone, Debug, Default)]
 pub struct CheckCursor {
     next: u64,
-    /// Each shard's last record since the most recent gap. The map must be cheap to clone, because each step clones it
-    /// and it has an entry for every tenant.
+    /// The sequence number and chain hash of the last record checked in each shard. A gap clears the map. The map has
+    /// an entry for every tenant and is cloned in each step, so cloning it must be cheap.
     chains: OrdMap<String, (u64, Hash)>,
     pub bytes: u64,
     pub is_done: bool,
 }
 
-/// What a step found.
+/// The result of one step of a check.
 #[derive(Debug, Default)]
 pub(super) struct CheckOutcome {
     pub(super) reading: CheckCursor,
     /// Ranges of missing revisions that were not recorded as gaps.
     pub(super) missing: Vec<(u64, u64)>,
-    /// Each damage found: its offset in the block file, if it has one, and a description.
+    /// The damage that was found. Each item has a description, and an offset if the damage is in the block file.
     pub(super) damages: Vec<(Option<u64>, String)>,
 }
 
@@ -89,8 +89,8 @@ impl Store {
         found.reading.bytes += bytes;
         let last = first + changes.len() as u64 - 1;
         for inside in self.keys_within(first + 1, last)? {
-            // The inner block was deleted when the enclosing block was written. Remove it again, or lookups would find
-            // it instead of the enclosing block.
+            // Another block starts inside this block's range of revisions. That inner block was deleted when this
+            // block was written, but has reappeared. Delete it again, or lookups would find it instead of this block.
             let location = hex::encode(&inside);
             found.tell(format!("deleted block {location} has reappeared inside block {first}"));
             self.forget_block(&inside)?;
@@ -110,7 +110,7 @@ impl Store {
                 .is_none_or(|(sequence, chain)| record.sequence == sequence + 1 && record.previous == *chain);
             if !follows {
                 let location = format!("record {} of shard {}", record.sequence, record.shard);
-                found.tell(format!("{location} does not follow the one before it"));
+                found.tell(format!("{location} does not follow the previous record"));
                 found.missing.push((revision, revision));
             }
             let chain = (record.sequence, record.chain);

@@ -1,17 +1,17 @@
-//! Which revisions the archive holds and lacks, and the stored form of that metadata.
+//! The archive's coverage, which records the revisions that are present and the revisions that are missing.
 
 use serde::{Deserialize, Serialize};
 
 use super::gaps::Gaps;
 
-/// The layout with blocks, and one index entry for each record. Layout 1 had no blocks.
+/// The layout that stores changes in blocks, and has one index entry for each audit record. Layout 1 had no blocks.
 pub(super) const SINGLES: u32 = 2;
 /// The layout that adds index pages.
 pub(super) const PAGES: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct Coverage {
-    /// How the trees are laid out.
+    /// The layout version of the sled trees, such as `SINGLES` or `PAGES`.
     pub layout: u32,
     pub last: u64,
     pub gaps: Gaps,
@@ -86,7 +86,7 @@ impl Coverage {
         }
     }
 
-    /// Returns `revision`, or the next revision that exists if a restore skipped it.
+    /// Returns `revision`. If a restore skipped `revision`, returns the first revision after the skipped range instead.
     pub(super) fn real(&self, revision: u64) -> u64 {
         self.leaps.end_of(revision).map_or(revision, |to| to + 1)
     }

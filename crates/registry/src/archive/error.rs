@@ -34,7 +34,7 @@ pub enum ArchiveError {
     /// The store panicked; it is being replaced.
     #[error("archive's store panicked and is being replaced: {0}")]
     Panicked(String),
-    /// The store ends before the durable watermark.
+    /// The store has lost flushed data: its last revision is below the durable watermark.
     #[error("archive ends at revision {found}, but revision {durable} had been flushed to disk")]
     Short { found: u64, durable: u64 },
     /// The archive has an obsolete layout.
@@ -46,12 +46,13 @@ pub enum ArchiveError {
     /// A value could not be encrypted or encoded.
     #[error("archive cannot encrypt a value: {0}")]
     Seal(String),
-    /// The first check since startup has not finished, so an item that was not found may have been lost.
+    /// A lookup found nothing, but the first check since startup has not finished. The item may exist, and have been
+    /// lost on this node.
     #[error(
         "this node has not finished checking its archive since it started; try another node, or retry later"
     )]
     Unchecked,
-    /// Writes are failing, so an item that was not found may still be waiting in memory.
+    /// A lookup found nothing, but writes are failing. The item may still be in memory, waiting to be written.
     #[error("this node cannot write its archive; try another node, or retry later")]
     Behind,
     /// The node has just started, and the store is not open yet.
@@ -108,14 +109,15 @@ impl ArchiveError {
         }
     }
 
-    /// Whether this is a permanent disk failure. sled then accepts no writes until it is reopened, and a failed flush
-    /// leaves the contents of the disk unknown.
+    /// Whether this is a permanent disk failure. After a failed write, sled accepts no writes until it is reopened.
+    /// After a failed flush, the contents of the disk are unknown.
     pub fn is_for_good(&self) -> bool {
         matches!(self, ArchiveError::Failed(_) | ArchiveError::Store(sled::Error::Io(_)))
             || files::has_failed(self)
     }
 
-    /// The error for a layout from a newer release. Its kind, `Unsupported`, stops the node permanently.
+    /// The error for a layout from a newer release. It has the kind `Unsupported`, which makes the node stop
+    /// permanently.
     pub(super) fn later(layout: u32) -> ArchiveError {
         let why = format!("this program does not know its layout {layout}; {NEXT}");
         ArchiveError::Later(io::Error::new(io::ErrorKind::Unsupported, why))
@@ -126,7 +128,7 @@ impl ArchiveError {
     }
 }
 
-/// Keeps the original `ErrorKind`, so that callers can recognise a full disk, which may recover.
+/// Keeps the original `ErrorKind`, so that callers can recognise a full disk, which may be temporary.
 impl From<ArchiveError> for io::Error {
     fn from(error: ArchiveError) -> io::Error {
         let kind = match &error {

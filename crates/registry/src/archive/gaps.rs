@@ -1,4 +1,4 @@
-//! Which revisions are missing, as ranges.
+//! A set of missing revisions, stored as ranges.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ impl Gaps {
         }
     }
 
-    /// Removes a range, splitting any range that extends past it.
+    /// Removes the revisions `from..=to`. A gap that overlaps them only partly is trimmed or split.
     pub(super) fn remove(&mut self, from: u64, to: u64) {
         let touched: Vec<(u64, u64)> =
             self.0.range(..=to).filter(|(_, end)| **end >= from).map(|(begin, end)| (*begin, *end)).collect();

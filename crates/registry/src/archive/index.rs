@@ -15,7 +15,7 @@ use sled::{Db, Tree};
 
 use super::ArchiveError;
 
-/// The number of sequence numbers in a page.
+/// How many consecutive sequence numbers one page covers.
 const PAGE: u64 = 64;
 const REVISION_BYTES: usize = 8;
 
@@ -65,7 +65,8 @@ impl AuditIndex {
         for together in noted.chunk_by(|one, next| one.0 / PAGE == next.0 / PAGE) {
             written += self.write_page(shard, together)?;
         }
-        // Remove them only after the pages are written, so that a reader finds each entry in one place or the other.
+        // Remove the entries from memory only after the pages are written, so that a reader always finds each entry
+        // in memory or in a page.
         self.noted.lock().remove(shard);
         Ok(written)
     }
@@ -84,7 +85,7 @@ impl AuditIndex {
         Ok(page.len())
     }
 
-    /// The revision of a record.
+    /// Returns the revision that holds a record.
     pub(super) fn find(&self, shard: &str, sequence: u64) -> Result<Option<u64>, ArchiveError> {
         let noted = self.noted.lock();
         if let Some(revision) = noted.get(shard).and_then(|noted| noted.get(&sequence)) {
@@ -107,13 +108,13 @@ impl AuditIndex {
         assert!(lost.is_some());
     }
 
-    /// The earliest revision that is in no page yet.
+    /// The earliest revision whose entry has not been written to a page yet.
     #[cfg(test)]
     pub(super) fn first_noted(&self) -> Option<u64> {
         self.noted.lock().values().flat_map(RevisionsBySequence::values).min().copied()
     }
 
-    /// How many single entries and pages sled has.
+    /// The number of unpaged entries and the number of pages in sled.
     #[cfg(test)]
     pub(super) fn entries(&self) -> (usize, usize) {
         (self.singles.len(), self.pages.len())
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_found_in_memory_pages_and_singles_in_any_insertion_order() {
+    fn pending_paged_and_unpaged_entries_are_found_regardless_of_insertion_order() {
         let db = sled::Config::new().temporary(true).open().unwrap();
         let index = AuditIndex::open(&db).unwrap();
         let found = |shard| (1..=200).map(|at| index.find(shard, at).unwrap()).collect::<Vec<_>>();

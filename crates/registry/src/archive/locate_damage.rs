@@ -6,12 +6,14 @@ use std::path::Path;
 
 use super::block_file;
 
-/// The lengths of the trailers that the checksum does not cover. In sled's config file, the trailer is the checksum. In
-/// a snapshot file, it is a length and then the checksum.
+/// sled's config file and snapshot files each end with a trailer that the checksum does not cover. These constants are
+/// the trailers' sizes. The config file's trailer is the checksum. A snapshot file's trailer is a length followed by
+/// the checksum.
 const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
 
-/// Describes where damage is: at an offset in the block file, or else in sled's main file.
+/// Describes the location of damage. With an offset, the damage is in the block file. Without an offset, it is in
+/// sled's main file.
 pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     match offset {
         Some(offset) => format!("{}, from byte {offset}", dir.join(block_file::NAME).display()),
@@ -19,7 +21,8 @@ pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     }
 }
 
-/// Names sled's config or snapshot file if its checksum is wrong, and otherwise sled's main file.
+/// Names the damaged sled file. That is the config file or a snapshot file if its checksum is wrong, and otherwise
+/// sled's main file.
 pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {
@@ -48,7 +51,7 @@ fn first_odd(inside: &Path) -> io::Result<Option<(String, usize)>> {
     Ok(None)
 }
 
-/// CRC-32 as in zip files, which sled uses. Reeve's own files use CRC-32C.
+/// The CRC-32 variant that sled and zip files use. Reeve's own files use CRC-32C.
 fn crc32(bytes: &[u8]) -> u32 {
     const POLYNOMIAL: u32 = 0xedb8_8320;
     let mut sum = !0u32;

@@ -5,9 +5,9 @@
 //! api ───► records, operation, events ◄──────────┘ ▲
 //!                                       gaps ──────┴── backfill (from peers, in the background)
 //! ```
-//! Everything here is derived from the log, so the store never holds the only copy of an acknowledged change. A missing
-//! range is recorded as a gap and fetched from a peer; a read across a gap fails. `check` reads the whole archive after
-//! each open and periodically, and finds gaps that were not recorded.
+//! Everything here is derived from the log, so the store never holds the only copy of an acknowledged change. A
+//! missing range is recorded as a gap and fetched from a peer. A read across a gap fails. To find gaps that were not
+//! recorded, `check` reads the whole archive. It runs after the archive is opened, and then periodically.
 //!
 //! Opening the store reads everything written since it was last opened, so a large store is opened in the background.
 
@@ -52,11 +52,11 @@ use worker::{Job, JobSender, Worker};
 
 use reeve_consensus::damage::{DamageList, chain};
 
-/// The most batches of applied changes that may wait to be written. A full queue blocks the state machine.
+/// How many batches of applied changes may wait to be written. A full queue blocks the state machine.
 const QUEUE_MAX: usize = 8_192;
-/// A store up to this size opens faster than an election completes.
+/// A store up to this size is not opened in the background, because opening it takes less time than an election.
 const SMALL_BYTES_MAX: u64 = 32 << 20;
-/// The most records or changes in one response.
+/// The maximum number of records or changes in one response.
 pub const LIMIT_MAX: usize = 1_000;
 
 /// A revision, and the events that watchers received for it.
@@ -64,7 +64,7 @@ pub type RevisionEvents = (Revision, Arc<[Event]>);
 
 type StateSource = Box<dyn Fn() -> Arc<State> + Send + Sync>;
 
-/// A cloneable handle.
+/// A cloneable handle to this node's archive.
 #[derive(Clone)]
 pub struct Archive {
     shared: Arc<Shared>,
@@ -82,13 +82,15 @@ struct Shared {
     written: AtomicU64,
     /// Set if the last write failed. Its changes are retried with the next write.
     is_behind: AtomicBool,
-    /// Set while changes that fill a gap are not flushed. This node's log could not replay them after a crash.
+    /// Set while changes that were fetched to fill a gap are not flushed yet. They are not in this node's log, so a
+    /// crash would lose them.
     owes_flush: AtomicBool,
     /// The number of calls to `reach` whose gaps the store has not recorded yet.
     reaching: AtomicU64,
     /// The highest cluster version passed to `reach`.
     version: AtomicU32,
-    /// Returns the published State, whose audit heads determine which records the archive must hold.
+    /// Returns the published State. That State has the last sequence number of each audit shard, which determines the
+    /// records that the archive must hold.
     heads: RwLock<Option<StateSource>>,
     missing: Notify,
     /// Notified when a read finds damage, or a gap that was not recorded.
@@ -161,8 +163,8 @@ impl Archive {
 
     /// Like `open`, but opens a large archive in the background, once `follow` has been called.
     ///
-    /// Until then, changes wait in memory and reads fail with `Opening`. `failed` is called if the background open
-    /// fails, or if the disk fails later.
+    /// Until the archive is open, changes wait in memory and reads fail with `Opening`. `failed` is called if opening
+    /// in the background fails, or if the disk fails later.
     pub fn open_soon(
         dir: PathBuf,
         cipher: Arc<dyn Cipher>,
@@ -210,8 +212,8 @@ impl Archive {
         self.shared.opened.cancelled().await;
     }
 
-    /// Sets the source of the published State. From now on, an absent revision counts as a gap unless it is newer than
-    /// that State.
+    /// Sets the source of the published State. After this call, the archive must hold every revision up to that
+    /// State's revision, and any that it lacks count as a gap.
     pub fn follow(&self, state: impl Fn() -> Arc<State> + Send + Sync + 'static) -> Result<(), ArchiveError> {
         let now = state();
         *self.shared.heads.write() = Some(Box::new(state));
@@ -229,8 +231,8 @@ impl Archive {
         self.jobs.write(changes)
     }
 
-    /// Extends the archive to the revision of a State from a snapshot. Absent revisions become gaps, except those that
-    /// a restore skipped.
+    /// Extends the archive up to the revision of `state`, which comes from a snapshot. Revisions that the archive
+    /// lacks become gaps, unless a restore skipped them.
     pub fn reach(&self, state: &State) -> Result<(), ArchiveError> {
         let leaps =
             state.leaps.iter().map(|revision_bump| (revision_bump.from.0, revision_bump.to.0)).collect();
@@ -247,7 +249,8 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// A shard's records, starting at sequence `from`. Fewer than `limit` means that there are no more.
+    /// Returns a shard's records, starting at sequence `from`. If it returns fewer than `limit` records, there are no
+    /// more.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let head = self.shared.state().map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
         self.settle()?;
@@ -268,7 +271,9 @@ impl Archive {
     /// Looks up a finished operation that is no longer in the State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
-        // Check for gaps before the lookup too: the operation's gap may be filled just after the lookup misses it.
+        // Check for gaps both before and after the lookup. The lookup may miss an operation that is in a gap, and the
+        // gap may be filled just afterwards. The later check alone would then report that the operation does not
+        // exist.
         let (is_behind, was_whole) = (self.is_behind(), self.whole());
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
@@ -278,7 +283,8 @@ impl Archive {
         }
     }
 
-    /// The events of the revisions after `after`, in order. Fewer than `limit` means that there are no more.
+    /// Returns the events of the revisions after `after`, in order. If it returns fewer than `limit` revisions, there
+    /// are no more.
     pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<RevisionEvents>, ArchiveError> {
         let changes = self.changes(after.next(), limit)?;
         Ok(changes.into_iter().map(|change| (change.revision, change.events)).collect())
@@ -316,7 +322,7 @@ impl Archive {
         Ok(self.shared.store()?.gap())
     }
 
-    /// The next range to fetch. `None` while writes fail, because fetched changes would pile up in memory.
+    /// The next range to fetch. Returns `None` while writes fail, because fetched changes would pile up in memory.
     pub fn wanted(&self) -> Result<Option<(Revision, Revision)>, ArchiveError> {
         Ok(self.gap()?.filter(|_| !self.is_behind()))
     }
@@ -326,8 +332,8 @@ impl Archive {
         self.settle().is_ok() && self.seems_whole()
     }
 
-    /// Like `is_whole`, but does not wait for pending writes. It must never return true too early. Once it returns
-    /// true, the peer that supplied the fetched changes may be removed from the cluster.
+    /// Like `is_whole`, but does not wait for pending writes. It must never return true before the fetched changes are
+    /// on disk, because the peer that supplied them may then be removed from the cluster.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
@@ -340,19 +346,20 @@ impl Archive {
         self.shared.is_behind.load(Ordering::SeqCst)
     }
 
-    /// Waits until a gap is noticed. Returns at once if one was noticed since the last call.
+    /// Waits until a gap is noticed. Returns at once if a gap was noticed since the last call.
     pub async fn missing(&self) {
         self.shared.missing.notified().await;
     }
 
-    /// Runs the next step of a check. Revisions that it finds lost become gaps, and are fetched.
+    /// Runs the next step of a check. Any lost revisions that the step finds become gaps, and are fetched from a peer.
     pub fn check(&self, reading: CheckCursor) -> Result<CheckCursor, ArchiveError> {
         let (done, wait) = sync_channel(1);
         self.jobs.ask(Job::Check(reading, done))?;
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// Waits until a read has found damage since the last call. The caller should then run a check to locate all of it.
+    /// Waits until a read has found damage since the last call. The caller should then run a check to locate all the
+    /// damage.
     pub async fn doubted(&self) {
         self.shared.doubted.notified().await;
     }

@@ -1,4 +1,5 @@
-//! Opens the store. A store that panics, is inconsistent or lacks flushed revisions is quarantined, never repaired.
+//! Opens the store. If the store panics, is inconsistent or has lost flushed revisions, it is quarantined: its folder
+//! is set aside, and an empty store replaces it. Such a store is never repaired.
 
 use std::fs;
 use std::io;
@@ -50,7 +51,7 @@ pub(super) fn open_or_set_aside(
     }
 }
 
-/// Moves the archive out of the way.
+/// Renames the archive's folder to `<name>.aside-<timestamp>`, and deletes the oldest such folders.
 pub(super) fn set_aside(dir: &Path) -> Result<(), ArchiveError> {
     let disk = ArchiveError::disk;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();

@@ -6,7 +6,8 @@ use std::thread;
 use super::ArchiveError;
 use super::worker::{Job, LINGER};
 
-/// The most changes buffered while the store opens. Further ones fill the queue, which then blocks the state machine.
+/// How many changes are buffered while the store opens. Further changes stay in the writer's queue, and a full queue
+/// blocks the state machine.
 pub(super) const EARLY_MAX: usize = if cfg!(test) { 10_000 } else { 200_000 };
 
 /// The jobs that arrived before the store was open.
@@ -26,7 +27,7 @@ impl StartupBuffer {
         self.is_full() || matches!(self.jobs.last(), Some(Job::Flush(_)))
     }
 
-    /// Buffers the next job, or sleeps briefly if there is none or the buffer is full.
+    /// Buffers the next job. Sleeps briefly instead if no job is waiting or the buffer is full.
     pub(super) fn take(&mut self, inbox: &Receiver<Job>) -> Result<(), ArchiveError> {
         match (!self.is_full()).then(|| inbox.try_recv()) {
             Some(Ok(job)) => {

@@ -1,6 +1,6 @@
 //! The durable watermark: the revision up to which everything has been flushed to disk.
 //!
-//! It is kept outside the store, so that a store that lost its tail is detected.
+//! The watermark is kept outside the store, so that the node can detect when the store has lost its newest revisions.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,12 +18,13 @@ fn path(dir: &Path) -> PathBuf {
 
 /// Replaces the watermark's file with a folder of the same name, so that older releases refuse to open the archive.
 ///
-/// A release without the block file would mistake extents, or a newer layout, for damage, and set the archive aside.
-/// But when such a release cannot read the watermark, it stops without changing anything.
+/// A release that predates the block file understands neither extents nor the newer layout. It would treat them as
+/// damage and set the archive aside. But such a release cannot read a folder as the watermark, so it stops without
+/// changing anything.
 pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     let own = dir.join(NAME);
     if !own.is_dir() {
-        // A crash between these steps leaves no watermark. That is safe, because it reads as 0.
+        // A crash between these steps leaves no watermark. That is safe, because a missing watermark is read as 0.
         let mark = read(dir)?.unwrap_or_default();
         if own.exists() {
             fs::remove_file(&own)?;

@@ -59,7 +59,7 @@ async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_f
     let before = disk.refused.load(Ordering::SeqCst);
     let stop = CancellationToken::new();
     let reading = tokio::spawn(scrub::run(node.clone(), Scrub::default(), stop.clone()));
-    // Each check makes two attempts.
+    // One check makes two attempts, so more than ten failures show that the check was repeated.
     let refused = || disk.refused.load(Ordering::SeqCst) - before;
     until("the failed check was not retried", || refused() > 10).await;
     let last = || node.metrics.data_scrub_last.get();

@@ -33,7 +33,8 @@ impl Store {
         watermark::write(&self.dir, last).map_err(disk("setting the durable watermark"))
     }
 
-    /// Syncs a file. Any failure is permanent, even a full disk, because the kernel has discarded the dirty pages.
+    /// Syncs a file. Any failure is permanent, even a full disk. After a failed sync the kernel marks the unwritten
+    /// pages as clean, so a retry would not write them.
     pub(super) fn sync_with(
         &self,
         sync: fn(&File) -> io::Result<()>,
@@ -48,8 +49,9 @@ impl Store {
         })
     }
 
-    /// Counts written bytes, and syncs after every `UNSYNCED_MAX`. One large sync at the next snapshot would delay the
-    /// log's flushes, and fill the queue until the state machine blocks.
+    /// Counts written bytes, and syncs after every `UNSYNCED_MAX` bytes. Otherwise the next snapshot would need one
+    /// large sync. That sync would delay the log's flushes, and the write queue would fill up until the state machine
+    /// blocks.
     pub(super) fn wrote(&self, bytes: usize) -> Result<(), ArchiveError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes < UNSYNCED_MAX {
             return Ok(());
@@ -71,7 +73,7 @@ impl Store {
         })
     }
 
-    /// Returns the disk's failure, if there was one.
+    /// Returns an error if the disk has failed.
     pub fn check_sound(&self) -> Result<(), ArchiveError> {
         self.failure.get().map_or(Ok(()), |first| Err(failed(first)))
     }
@@ -83,7 +85,8 @@ impl Store {
         failed(first)
     }
 
-    /// Preallocates space. After one write hits a full disk, sled accepts no more until it is reopened.
+    /// Preallocates space, so that sled's writes do not hit a full disk. After one such failure, sled accepts no more
+    /// writes until it is reopened.
     pub(super) fn reserve_space(&self) -> Result<(), ArchiveError> {
         files::hold_ahead(&self.file).map_err(ArchiveError::disk("preallocating space for the store"))
     }

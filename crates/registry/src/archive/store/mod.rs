@@ -28,7 +28,7 @@ use super::index::AuditIndex;
 use super::{ArchiveError, watermark};
 
 const CACHE_BYTES: u64 = 16 << 20;
-/// The bytes written between two syncs.
+/// The store syncs each time it has written this many bytes.
 pub(super) const UNSYNCED_MAX: usize = 1 << 20;
 
 /// Encrypts values at rest. `aad` binds a value to its tree and key.
@@ -40,7 +40,8 @@ pub trait Cipher: Send + Sync {
 pub(super) struct Store {
     pub(super) dir: PathBuf,
     db: Db,
-    /// A second descriptor of sled's file, used to sync it, because sled's own flush does not reach the disk.
+    /// A second descriptor of sled's file. The store syncs the file through this descriptor, because sled's own flush
+    /// does not reach the disk.
     file: File,
     /// The bytes written to `file` since its last sync.
     pub(super) unsynced: AtomicUsize,
@@ -50,21 +51,24 @@ pub(super) struct Store {
     operations: Tree,
     blocks: Tree,
     meta: Tree,
-    /// Which revisions the store holds, as readers see it. The stored coverage lags it by the writes in `backlog`.
+    /// The current coverage, which tells readers which revisions the store holds. The coverage on disk does not
+    /// include the writes in `backlog` yet.
     known: Mutex<Coverage>,
     backlog: Mutex<Backlog>,
     /// The first disk failure in a write or flush.
     failure: OnceLock<io::Error>,
-    /// The first revision of the last block. After a power cut or a full disk, that block may be beyond `known`.
+    /// The first revision of the last block. After a power cut or a full disk, `known` may not include that block.
     end: AtomicU64,
-    /// Whether a check has finished since the store was opened. Until then, a failed lookup may mean lost data.
+    /// Whether a check has finished since the store was opened. Until then, a lookup that finds nothing may indicate
+    /// lost data.
     is_checked: AtomicBool,
-    /// Damage found while opening that does not prevent use.
+    /// Describes minor damage that `open` found. The store is still usable.
     oddity: Option<String>,
 }
 
 impl Store {
-    /// Opens the trees, and verifies that the store reaches the durable watermark and its last change decrypts.
+    /// Opens the trees. Verifies that the store's last revision is not below the durable watermark, and that the last
+    /// change can be decrypted.
     pub fn open(dir: &Path, cipher: Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
         let disk = ArchiveError::disk;
         let inside = dir.join("sled");
@@ -103,7 +107,8 @@ impl Store {
             SINGLES..=PAGES => {}
             later => return Err(ArchiveError::later(later)),
         }
-        // A damaged watermark is treated as 0. The check that follows each open reads the whole archive anyway.
+        // A damaged watermark is treated as 0. That is safe, because a check reads the whole archive after it is
+        // opened.
         let durable = match watermark::read(dir).map_err(disk("reading the durable watermark"))? {
             Ok(durable) => durable,
             Err(odd) => {
@@ -141,7 +146,7 @@ impl Store {
         self.known.lock().leaps.to_pairs()
     }
 
-    /// Returns `revision`, or the next revision that exists if a restore skipped it.
+    /// Returns `revision`. If a restore skipped `revision`, returns the first revision after the skipped range instead.
     pub fn real(&self, revision: u64) -> u64 {
         self.known.lock().real(revision)
     }

@@ -1,4 +1,5 @@
-//! Reads from the store: only revisions that it covers, each verified against its key.
+//! Reads from the store. A read returns only revisions that the coverage includes, and verifies that each value
+//! matches its key.
 
 use reeve_domain::{Operation, OperationId, Revision, audit::Record};
 use sled::IVec;
@@ -63,7 +64,8 @@ impl Store {
         Ok(BlockReader::new(self).change(revision)?.cloned())
     }
 
-    /// The last block that starts at or before `revision`: its first revision, its changes and its stored size.
+    /// Finds the last block that starts at or before `revision`. Returns the block's first revision, changes and
+    /// stored size.
     pub fn block(&self, revision: u64) -> Result<Option<(u64, Vec<Change>, u64)>, ArchiveError> {
         let Some(nearest) = self.blocks.range(..=revision.to_be_bytes()).next_back() else {
             return Ok(None);
@@ -86,7 +88,8 @@ impl Store {
         Ok(Some((first, changes, sealed.len() as u64)))
     }
 
-    /// The end of a missing range that starts at `from`: the revision before the next block, or the archive's last.
+    /// Returns the end of a missing range that starts at `from`. The range ends just before the next block, or at the
+    /// archive's last revision.
     pub fn end_of_hole(&self, from: u64) -> Result<u64, ArchiveError> {
         let behind = self.blocks.range((from + 1).to_be_bytes()..).next();
         let next = behind.transpose()?.and_then(|(key, _)| revision(&key));

@@ -7,7 +7,7 @@ use crate::archive::coverage::Coverage;
 use crate::archive::{Change, block};
 
 impl Store {
-    /// Writes a block without adding it to the coverage, as a power cut can.
+    /// Writes a block without adding it to the coverage. A power cut can leave the store in this state.
     pub fn leave_behind(&self, change: &Change) {
         let [block] = &block::pack([change]).unwrap()[..] else { panic!() };
         let key = block.first.to_be_bytes();
@@ -22,7 +22,7 @@ impl Store {
         self.db.flush().unwrap();
     }
 
-    /// Makes sled write out its buffers, as it does when one is full.
+    /// Makes sled write out its buffers, as it does when a buffer is full.
     pub fn empty_buffers(&self) {
         self.db.flush().unwrap();
     }

@@ -1,4 +1,5 @@
-//! Writes to the store in order: blocks, then indexes, and last the metadata that marks them present.
+//! Writes changes to the store. The blocks are written first, then the indexes, and last the coverage, which marks the
+//! revisions as present.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -19,7 +20,7 @@ use reeve_consensus::mutant::Mutant;
 const INDEXED_BYTES: usize = 128;
 
 impl Store {
-    /// Writes changes in the format that this cluster version allows. Skips those that are already present.
+    /// Writes changes in the format that the cluster version `version` allows. Skips changes that are already present.
     pub fn write(&self, changes: &[Change], version: u32, now: Instant) -> Result<(), ArchiveError> {
         self.unless_failed(|| self.append(changes, version, now))
     }
@@ -40,8 +41,9 @@ impl Store {
         if fresh.is_empty() {
             return Ok(());
         }
-        // Write the entries one by one, because a sled batch would write half a megabyte each time. Without a batch, a
-        // power cut may keep only the first few entries, so the coverage is written last.
+        // Write the entries one by one, because a sled batch would write half a megabyte each time. Without a batch,
+        // a power cut may keep only the first few entries. The coverage is therefore written last, so that it never
+        // includes a revision whose entries were lost.
         let blocks = block::pack(fresh.iter().copied())?;
         let mut written = 0;
         for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
@@ -86,7 +88,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes out the backlog, oldest first, while `is_wanted` holds: each write's index pages, then its coverage.
+    /// Stores the pending writes of the backlog, oldest first, as long as `is_wanted` returns true. For each write, it
+    /// stores the index pages and then the coverage.
     pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
@@ -105,8 +108,9 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares the block file, and fails if the disk is full. Call it before packing the changes into blocks: while
-    /// the disk is full, each new change retries a growing batch, and packing that batch each time would waste work.
+    /// Prepares the block file, and fails if the disk is full. Call it before packing the changes into blocks. While
+    /// the disk is full, all unwritten changes are retried whenever a new change arrives, and packing them each time
+    /// would waste work.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;
@@ -159,7 +163,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Extends the coverage to `revision`. Absent revisions become gaps, except those in `leaps`, which never existed.
+    /// Extends the coverage to `revision`. Absent revisions become gaps. The revisions in `leaps` do not, because a
+    /// restore skipped them and they never existed.
     pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
         let mut known = self.known.lock().clone();
         let before = known.leaps.clone();
@@ -189,7 +194,7 @@ impl Store {
         self.know(known)
     }
 
-    /// Replaces the coverage and stores it. If that fails, it stays in the backlog and is stored later.
+    /// Replaces the coverage and stores it. If storing fails, the coverage stays in the backlog and is stored later.
     pub(super) fn know(&self, known: Coverage) -> Result<(), ArchiveError> {
         self.owe(PendingWrite { at: Instant::now(), records: 0, shards: Vec::new(), known });
         self.write_down(|_| true)

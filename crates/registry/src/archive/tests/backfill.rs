@@ -48,8 +48,8 @@ fn the_mutant_that_reports_complete_before_flushing_is_caught() {
     assert_eq!(found, (0, Some((Revision(1), Revision(40)))));
 }
 
-/// Looks up an operation that is in a gap, and fills the gap during the lookup's `at`-th wait for the writer. Also
-/// returns whether the lookup waited at least `at` times.
+/// Looks up an operation that is in a gap. A lookup waits for the writer several times, and this function fills the
+/// gap during wait number `at`. Returns the lookup's result, and whether the lookup waited at least `at` times.
 fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveError>, bool) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(3);
@@ -57,8 +57,8 @@ fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveEr
     let archive = open(dir.path());
     write(&archive, &[changes[0].clone(), changes[2].clone()]);
     follow(&archive, &fleet);
-    // A second handle on the store, with this test acting as its writer. Raising `queued` makes the writer appear to
-    // lag, so every read waits for it.
+    // Create a second handle on the store, which sends its jobs to this test instead of the writer. Raising `queued`
+    // makes a write appear to be pending, so every read sends a job and waits.
     archive.shared.queued.fetch_add(1, Ordering::SeqCst);
     let (queue, inbox) = sync_channel(0);
     let asker = Archive {

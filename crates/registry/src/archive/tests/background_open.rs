@@ -28,7 +28,7 @@ impl Cipher for BlockingCipher {
 }
 
 #[test]
-fn an_opening_archive_accepts_writes_fails_reads_at_once_and_is_incomplete() {
+fn while_the_archive_opens_it_is_incomplete_and_accepts_writes_but_rejects_reads() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(5);
     let archive = open(dir.path());
@@ -39,7 +39,7 @@ fn an_opening_archive_accepts_writes_fails_reads_at_once_and_is_incomplete() {
     let slow = Arc::new(BlockingCipher(Default::default()));
     let archive = open_behind(dir.path(), slow.clone());
     assert!(!archive.seems_whole() && !archive.is_whole());
-    // More changes than the queue holds.
+    // Write more changes than the queue holds.
     changes.extend(fleet.changes(QUEUE_MAX + 5));
     write(&archive, &changes[3..]);
     follow(&archive, &fleet);
@@ -55,7 +55,7 @@ fn an_opening_archive_accepts_writes_fails_reads_at_once_and_is_incomplete() {
 }
 
 #[test]
-fn a_failed_background_open_calls_back_and_fails_flushes() {
+fn if_opening_in_the_background_fails_the_callback_runs_and_flushes_fail() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("archive");
     // Another handle holds the lock.
@@ -73,7 +73,8 @@ fn a_failed_background_open_calls_back_and_fails_flushes() {
     assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));
 }
 
-/// A snapshot may become due while the log is replayed, before `follow` is called.
+/// A large archive normally opens after `follow` is called. But a snapshot may become due earlier, while the log is
+/// replayed, and a snapshot needs a flush.
 #[test]
 fn a_flush_opens_the_archive_at_once() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
@@ -85,8 +86,8 @@ fn a_flush_opens_the_archive_at_once() {
     assert_eq!(open(dir.path()).changes(Revision(1), 1_000).unwrap(), changes);
 }
 
-/// If a full buffer did not open the archive, replaying a log that is longer than the buffer and the queue together
-/// would block forever.
+/// The log to replay may have more changes than the startup buffer and the queue hold together. A full buffer must
+/// therefore make the archive open, or the replay would block forever.
 #[test]
 fn a_full_startup_buffer_opens_the_archive_and_loses_no_change() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());

@@ -31,7 +31,7 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 }
 
 #[test]
-fn the_block_file_is_used_from_its_cluster_version_and_older_blocks_stay_readable() {
+fn the_block_file_is_used_once_the_cluster_version_allows_it_and_older_blocks_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(90);
     // An older release reads the watermark like this, before it reads any block.
@@ -40,7 +40,7 @@ fn the_block_file_is_used_from_its_cluster_version_and_older_blocks_stay_readabl
     keep(&archive, &changes[..30]);
     assert!(bytes(dir.path()) == 0 && old_mark().is_ok());
 
-    // A new cluster version arrives only through the published State, without a call to `reach`.
+    // Raise the cluster version in the published State only. The archive must notice it without a call to `reach`.
     *archive.shared.heads.write() = Some(Box::new(|| Arc::new(at(BLOCK_FILE))));
     write(&archive, &changes[30..60]);
     archive.settle().unwrap();
@@ -50,7 +50,7 @@ fn the_block_file_is_used_from_its_cluster_version_and_older_blocks_stay_readabl
     archive.flush_durable().unwrap();
     close(archive);
 
-    // Restart, with no State known yet.
+    // Simulate a restart in which no State is published yet, so the cluster version is 0.
     let archive = open_at(dir.path(), 0);
     keep(&archive, &changes[60..]);
     assert!(bytes(dir.path()) > raised);

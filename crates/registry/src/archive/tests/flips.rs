@@ -17,11 +17,11 @@ const LARGE_EVENTS: usize = 60_000;
 /// How many of sled's blob files are tested. `BLOB_OFFSETS` is the number of offsets in each.
 const BLOBS: usize = 3;
 const BLOB_OFFSETS: usize = 16;
-/// How many offsets are tested in a file that is too large to test them all.
+/// How many offsets are tested in a large file. In a smaller file, every offset is tested.
 const OFFSETS: usize = 300;
 
-/// Writes an archive in four sessions, and returns it with its changes. The first session uses a cluster version
-/// without the block file, and the second one a version without index pages.
+/// Writes an archive in four sessions, and returns it with its changes. The first session uses a cluster version that
+/// has no block file. The second session uses a version that has no index pages.
 fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);
@@ -79,7 +79,8 @@ enum FlipOutcome {
     MadeAgain,
 }
 
-/// Opens a copy with one bit flipped, as a node would, and asserts that no damage goes unreported.
+/// Copies the archive, flips one bit in the copy, and opens the copy as a node would. Asserts that any damage is
+/// reported.
 fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, at: usize) -> FlipOutcome {
     let copy = tempfile::tempdir().unwrap();
     copy_folder(&from.join("archive"), &copy.path().join("archive"));
@@ -129,7 +130,8 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     became
 }
 
-/// The offsets to test: all of a small file; for a large one, its start, its end and a seeded sample in between.
+/// The offsets to test. For a small file, these are all offsets. For a large file, they are the start, the end and a
+/// reproducible random sample.
 fn flip_offsets(path: &Path) -> Vec<usize> {
     let bytes = std::fs::read(path).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -246,7 +248,7 @@ fn a_check_reports_lost_blocks_and_index_entries_and_nothing_else() {
 }
 
 #[test]
-fn a_stale_block_from_a_power_cut_is_removed_when_overwritten() {
+fn a_stale_block_from_a_power_cut_is_removed_when_its_revisions_are_written_again() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(12);
     let archive = open(dir.path());
@@ -261,7 +263,7 @@ fn a_stale_block_from_a_power_cut_is_removed_when_overwritten() {
     archive.flush_durable().unwrap();
     let store = archive.shared.store().unwrap();
     assert_eq!(store.keys_within(1, 4).unwrap().len(), 1);
-    assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "one block, with no stale block inside it");
+    assert_eq!(store.keys_within(5, 12).unwrap().len(), 1, "the stale block was not removed");
     let read = archive.events(Revision(7), 1).unwrap();
     assert_eq!(read, [(Revision(8), changes[7].events.clone())]);
 }

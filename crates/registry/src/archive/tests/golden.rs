@@ -1,4 +1,4 @@
-//! Golden bytes of the archive's formats: one revision's change, and a block of two.
+//! Golden tests of the archive's formats. They cover a single change, and a block of two changes.
 
 use reeve_domain::cluster::version;
 use reeve_domain::{Command, Event, Revision, State, apply};
@@ -6,7 +6,8 @@ use reeve_domain::{Command, Event, Revision, State, apply};
 use crate::archive::{Change, block};
 use crate::gold;
 
-/// The changes of a cluster's bootstrap and of the next command, built from the domain's golden log entries.
+/// Returns two changes, built from the domain's golden log entries. The first bootstraps a cluster, and the second
+/// creates a region.
 fn changes() -> Vec<Change> {
     let mut state = State::default();
     let found = include_str!("../../../../domain/tests/golden/v1/Found.hex");
@@ -22,7 +23,7 @@ fn changes() -> Vec<Change> {
         let applied = apply(&mut state, &entry);
         changes.extend(Change::of(&applied));
     }
-    // Add finished operations, which a change carries when they are removed from the State.
+    // When finished operations are removed from the State, the change carries them. Add some to the second change.
     let busy = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");
     let busy: String = busy.split_whitespace().collect();
     let busy: State = reeve_codec::state::decode(&hex::decode(busy).unwrap()).unwrap();
@@ -33,7 +34,7 @@ fn changes() -> Vec<Change> {
 }
 
 #[test]
-fn every_change_and_a_block_of_them_is_read_as_it_was_written() {
+fn golden_changes_are_read_as_written_both_singly_and_as_a_block() {
     let changes = changes();
     assert_eq!(changes.len(), 2);
     assert!(!changes[1].retired.is_empty() && changes[1].record.is_some());

@@ -25,10 +25,10 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 }
 
 #[test]
-fn pages_are_used_from_their_cluster_version_and_older_entries_stay_readable() {
+fn pages_are_used_once_the_cluster_version_allows_them_and_older_entries_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(300);
-    // The last session is a restart with no State known yet.
+    // The last session simulates a restart in which no State is published yet, so the cluster version is 0.
     let sessions = [(INDEX_PAGES - 1, (100, 0)), (INDEX_PAGES, (100, 3)), (0, (100, 4))];
     for (upto, (version, entries)) in (100..).step_by(100).zip(sessions) {
         let archive = open_at(dir.path(), version);
@@ -52,7 +52,7 @@ fn mixed() -> Vec<Change> {
 }
 
 #[test]
-fn stored_coverage_never_includes_records_that_the_stored_index_lacks() {
+fn every_record_in_the_stored_coverage_is_also_in_the_stored_index() {
     let (dir, changes) = (tempfile::tempdir().unwrap(), mixed());
     let store = Store::open(&dir.path().join("archive"), Arc::new(ChecksumCipher)).unwrap();
     let began = Instant::now();
@@ -66,7 +66,8 @@ fn stored_coverage_never_includes_records_that_the_stored_index_lacks() {
         checked(&archive).unwrap();
         assert_eq!(archive.damages().locations(), [""; 0], "step {step}");
 
-        // Replay the log in different batches. The pages may then point to records whose block this write has replaced.
+        // Replay the log in different batches than before, starting with a single change. This write replaces a
+        // larger block, but the pages may still point to the other records of that block. Reads must succeed anyway.
         archive.write(changes[has].clone()).unwrap();
         for shard in ["fleet", "a", "b"] {
             archive.records(shard, 1, 1_000).unwrap();
@@ -78,8 +79,9 @@ fn stored_coverage_never_includes_records_that_the_stored_index_lacks() {
     }
 }
 
-/// Counts how often the coverage was stored, and how often it then included a record that was in no page yet.
-/// The order matters, because a power cut can keep any prefix of sled's writes.
+/// Returns how often the coverage was stored, and how often it was stored too early. The coverage is too early if it
+/// includes a record whose index entry is not in a page yet. Pages must be written first, because a power cut can keep
+/// any prefix of sled's writes.
 fn reported_and_too_early() -> [u32; 2] {
     let dir = tempfile::tempdir().unwrap();
     let watched: Arc<OnceLock<Weak<Store>>> = Arc::default();

@@ -44,7 +44,8 @@ impl Cipher for ChecksumCipher {
     }
 }
 
-/// A `ChecksumCipher` with a hook that sees each `aad` and value before `seal`, and returns false to fail it.
+/// A `ChecksumCipher` that passes each `aad` and value to a hook before it seals them. If the hook returns false,
+/// `seal` fails.
 struct HookedCipher<F>(F);
 
 impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
@@ -188,7 +189,7 @@ fn write(archive: &Archive, changes: &[Change]) {
     }
 }
 
-/// Waits until the archive's thread has released the store, then closes it, so that it can be opened again.
+/// Closes the archive so that it can be opened again. Waits until the archive's thread has released the store.
 fn close(archive: Archive) {
     let Archive { shared, jobs } = archive;
     drop(jobs);
@@ -197,7 +198,8 @@ fn close(archive: Archive) {
     }
     let locked = shared.store().unwrap().dir.join("sled/db");
     drop(shared);
-    // sled's threads, and child processes that other tests are just forking, may hold the lock a moment longer.
+    // sled's threads may hold the file lock a moment longer. A child process that another test has just forked may
+    // hold it too.
     let locked = std::fs::File::open(locked).unwrap();
     while locked.try_lock().is_err() {
         std::thread::yield_now();
@@ -386,7 +388,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_archive_behind_an_installed_snapshot_never_reports_complete() {
+fn an_archive_is_incomplete_until_it_catches_up_with_an_installed_snapshot() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(20);
     let archive = open(dir.path());

@@ -1,4 +1,5 @@
-//! The archive is durable before a snapshot replaces the log, so a power loss then loses nothing.
+//! The archive must be flushed before a snapshot replaces the log. Otherwise a power cut could lose changes that the
+//! log can no longer replay.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -124,7 +125,7 @@ async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
 }
 
 #[tokio::test]
-async fn the_archive_is_durable_before_a_snapshot_is() {
+async fn the_archive_is_flushed_before_a_snapshot_is_saved() {
     assert_eq!(missing_after_a_cut().await, None);
 }
 

@@ -1,4 +1,5 @@
-//! What an archive reports while it cannot write, as on a full disk, and how it recovers.
+//! Tests of an archive that cannot write, for example because its disk is full. They check what the archive reports,
+//! and how it recovers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ impl FullDiskCipher {
     }
 }
 
-/// Opens an archive on a disk that is not full yet. Once it is, writes whose `aad` starts with `refuses` fail.
+/// Opens an archive on a simulated disk that is not full yet. After `fill(true)`, a write fails if its `aad` starts
+/// with `refuses`.
 fn open(dir: &Path, refuses: &'static [u8]) -> (Archive, Arc<FullDiskCipher>) {
     let disk = Arc::new(FullDiskCipher::default());
     let below = disk.clone();

@@ -1,4 +1,5 @@
-//! Change streams through the API: who may create them, who gets their secrets, and what agents receive.
+//! Tests of the API for change streams. They check which callers may create a stream or receive its secrets, and which
+//! orders the agents receive.
 
 use reeve_proto::Rpc;
 use reeve_proto::v1::StreamState;
@@ -167,7 +168,7 @@ async fn update(who: &Channel, request: v1::UpdateStreamRequest) -> Result<v1::U
 }
 
 #[tokio::test]
-async fn an_edit_counts_as_a_creation_and_an_export() {
+async fn policies_on_creating_streams_and_on_exports_also_apply_to_an_edit() {
     let fleet = start().await;
     let stream = create(&fleet.admin, creation("prod", "")).await.unwrap();
     let redirect = || v1::UpdateStreamRequest {

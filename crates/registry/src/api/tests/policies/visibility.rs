@@ -178,7 +178,7 @@ async fn next(stream: &mut Streaming<v1::WatchResponse>) -> String {
 }
 
 #[tokio::test]
-async fn a_watch_follows_the_policies_and_the_labels() {
+async fn a_watch_updates_its_visible_tenants_when_policies_or_labels_change() {
     let fleet = Fleet::start().await;
     let (service, dev) = (fleet.person(v1::Role::Service, "ehr").await, fleet.id_of("dev"));
     let mut resolver = ResolverServiceClient::new(service.clone());

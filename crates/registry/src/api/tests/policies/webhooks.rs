@@ -1,4 +1,4 @@
-//! A webhook gets only what its creator may see.
+//! A webhook receives only the events that its creator may see.
 
 use reeve_proto::Rpc;
 use reeve_proto::v1::webhook_service_client::WebhookServiceClient;
@@ -11,7 +11,7 @@ use super::*;
 async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     let fleet = Fleet::start().await;
     let (admin, bob) = (&fleet.admin, fleet.person(v1::Role::Operator, "bob").await);
-    // This node runs no deliveries, so the events stay pending.
+    // The test node does not deliver events, so they stay pending and the test can count them.
     let create = |name: &str| v1::CreateWebhookRequest {
         request_id: format!("create-{name}"),
         name: name.into(),
@@ -35,7 +35,7 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     }
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
-    // Only admins see this request and its rejection.
+    // The next calls request an approval and reject it. Only admins may see these two events, and Bob is an operator.
     fleet
         .apply(
             "two",
@@ -57,7 +57,7 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
 }
 
 #[tokio::test]
-async fn an_edit_cannot_bypass_a_policy_on_adding_webhooks_and_a_retry_gets_no_later_secret() {
+async fn an_edit_obeys_the_policy_on_creating_webhooks_and_a_retry_never_reveals_a_newer_secret() {
     let fleet = Fleet::start().await;
     let admin = &fleet.admin;
     let allow = json!({"add": ["billing.example"]});

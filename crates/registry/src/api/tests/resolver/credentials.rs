@@ -1,4 +1,4 @@
-//! A password is returned only after its audit record, and hidden tenants are reported as not found.
+//! The registry writes an audit record before it returns a password. It reports a hidden tenant as not found.
 
 use reeve_proto::error::Reason;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
@@ -10,7 +10,7 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, wait_for};
 use crate::api::tests::*;
 
 #[tokio::test]
-async fn a_password_is_returned_only_after_its_audit_record() {
+async fn a_password_is_returned_only_after_the_read_is_in_the_audit_log() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     let tenant = created.tenant.unwrap().id;
     let ask = |slot: &str| v1::GetCredentialRequest {

@@ -1,4 +1,5 @@
-//! Concurrent initial listings are limited, and a watcher that does not read loses its permit.
+//! A new watch begins with a listing of all its tenants. Each listing needs a permit, which limits how many listings
+//! run at once. A watcher that stops reading loses its permit.
 
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
 use reeve_proto::v1::tenant_service_client::TenantServiceClient;
@@ -9,7 +10,7 @@ use crate::api::tests::fake_agent::onboarding_in;
 use crate::api::tests::*;
 use crate::config::Limits;
 
-/// More tenants than fit in one watcher's send buffers: a queue of 64 messages, and a chunk of 32 KiB.
+/// A listing of this many tenants does not fit in a watcher's send buffers (a queue of 64 messages and a 32 KiB chunk).
 const TENANTS: usize = 400;
 
 async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
@@ -23,7 +24,7 @@ async fn watch(channel: Channel) -> Streaming<v1::WatchResponse> {
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Event {
     let message = tokio::time::timeout(TIMEOUT, watch.message()).await;
-    let message = message.expect("the stream is silent").unwrap();
+    let message = message.expect("no message arrived in time").unwrap();
     message.expect("the stream ended early").event.unwrap()
 }
 
@@ -94,7 +95,7 @@ async fn a_queued_watcher_gets_bookmarks_and_a_stalled_one_loses_its_permit() {
 async fn one_principal_cannot_take_all_listing_permits() {
     let world = world(2, 1).await;
     let other = enrol(&world, v1::Role::Service, "ehr", &[]).await;
-    // This watcher stops reading, and keeps its permit for a while. Its principal's later watchers must queue.
+    // This watcher stops reading, and keeps its permit for a while. Later watchers of the same principal must queue.
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
     let mut waiting = Vec::new();

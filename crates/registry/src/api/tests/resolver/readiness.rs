@@ -1,4 +1,4 @@
-//! A caller that requires a ready database gets the same reason from single and batch resolution.
+//! `Resolve` and `BatchResolve` return the same error reason to a caller that requires a ready database.
 
 use reeve_proto::v1::group_service_client::GroupServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -7,7 +7,7 @@ use reeve_proto::v1::session_request::{Health, Message as Up};
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, onboarding, session_request, wait_for};
 use crate::api::tests::*;
 
-/// The outcome of single and batch resolution: an error reason, or "resolved".
+/// Calls `Resolve` and `BatchResolve`, and returns the outcome of each call as an error reason or "resolved".
 async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static str; 2] {
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
     let single = v1::ResolveRequest { claim: slug("cho-ray"), require_ready, ..Default::default() };
@@ -28,7 +28,7 @@ async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static st
     [single.map_or_else(|status| reason(&status), |_| "resolved"), among]
 }
 
-/// Reports that the tenant's logins are rejected, until State records it.
+/// Makes the agent report that the tenant's logins are rejected. Waits until State marks the tenant as not ready.
 async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
     let not_ready = v1::NotReady {
         cause: v1::not_ready::Cause::TurnedAway.into(),

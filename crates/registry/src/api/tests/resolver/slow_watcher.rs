@@ -1,4 +1,5 @@
-//! A watcher that stops reading is notified that it lagged, loses no change and blocks no other watcher (etcd 17529).
+//! A watcher that stops reading receives a `Lagged` event. It can resume without losing a change, and it does not
+//! block other watchers (compare etcd 17529).
 
 use futures::StreamExt as _;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -10,7 +11,7 @@ use crate::api::tests::fake_agent::onboarding;
 use crate::api::tests::*;
 use crate::watch::QUEUE_MAX;
 
-/// More changes than a stream may lag by, plus its send buffers.
+/// Enough changes to fill a stream's send buffers and then exceed its maximum lag.
 const CHANGES: usize = QUEUE_MAX + 400;
 
 async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResponse> {
@@ -19,7 +20,8 @@ async fn watch(channel: Channel, after_revision: u64) -> Streaming<v1::WatchResp
     resolver.watch(request).await.unwrap().into_inner()
 }
 
-/// Reads until the stream ends or `wanted` new tenants have arrived. Returns the final message's revision, if any.
+/// Reads until `received` has `wanted` tenants. If a `Lagged` event ends the stream first, returns the revision after
+/// which to resume.
 async fn read(
     watch: &mut Streaming<v1::WatchResponse>,
     received: &mut Vec<(u64, String)>,
@@ -53,7 +55,7 @@ async fn a_slow_watcher_lags_and_resumes_while_others_receive_everything() {
         async move { tenants.create_tenant(wanted(&format!("t-{number}"))).await }
     });
     let mut all = Vec::new();
-    // A hundred at a time, so that no call waits past its deadline behind the others.
+    // Create only 100 tenants at a time, so that no call misses its deadline while it is queued.
     let creating = futures::stream::iter(creating)
         .buffer_unordered(100)
         .for_each(|created| async move { drop(created.unwrap()) });

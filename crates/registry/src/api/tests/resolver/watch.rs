@@ -10,7 +10,8 @@ use crate::api::tests::fake_agent::{ONBOARD, onboarding, resolve, wait_for};
 use crate::api::tests::*;
 
 async fn next(watch: &mut Streaming<v1::WatchResponse>) -> Result<Event, Status> {
-    let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream is silent")?;
+    let message =
+        tokio::time::timeout(TIMEOUT, watch.message()).await.expect("no message arrived in time")?;
     Ok(message.expect("the stream ended early").event.expect("the message has no event"))
 }
 
@@ -72,7 +73,7 @@ async fn a_resumed_watch_gets_each_later_change_exactly_once() {
         if let Event::Bookmark(bookmark) = next(&mut second).await.unwrap() {
             let freshness = bookmark.freshness.unwrap();
             assert_eq!(freshness.stale, freshness.staleness.is_none());
-            // The age is unknown while another change is in flight.
+            // While another change is in flight, a bookmark's staleness is unknown. Wait for a fresh bookmark.
             if !freshness.stale {
                 break freshness;
             }
@@ -120,8 +121,8 @@ async fn a_revoked_watchers_stream_ends_with_principal_revoked() {
     assert_eq!(reason(&access.revoke_principal(revoke(ADMIN)).await.unwrap_err()), "LAST_ADMIN");
 }
 
-/// A watcher may resume on a node that lags the one it used before. It must get a not-caught-up error, and no old
-/// changes (etcd 20221).
+/// A watcher may resume on a node that has not yet reached the watcher's revision. That node must return
+/// `NOT_CAUGHT_UP`, and must not send old changes (compare etcd 20221).
 #[tokio::test]
 async fn a_watch_from_a_revision_ahead_of_this_node_fails_with_not_caught_up() {
     let world = TestNode::founded().await;
@@ -133,16 +134,16 @@ async fn a_watch_from_a_revision_ahead_of_this_node_fails_with_not_caught_up() {
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
 }
 
-/// A watcher's rights are checked against a State that includes the change to be delivered. This holds even if the hub
-/// publishes the change before that State is published. Compare GHSA-xg4h-6gfc-h4m8.
+/// Before a node delivers a change, it checks the watcher's rights against a State that includes the change. If the
+/// hub has the change before that State is published, the delivery must wait. Compare GHSA-xg4h-6gfc-h4m8.
 #[tokio::test]
-async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
+async fn a_change_is_not_delivered_to_a_watcher_that_is_revoked_at_the_same_revision() {
     let world = TestNode::founded().await;
     let mut resolver = ResolverServiceClient::new(enrol(&world, v1::Role::Service, "ehr", &[]).await);
     let mut watch = resolver.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
     assert!(matches!(next(&mut watch).await.unwrap(), Event::InitialDone(_)));
 
-    // The hub publishes the next change before its State is published.
+    // Make the hub publish an event for the next revision, before the State of that revision exists.
     let gone = reeve_domain::TenantId::parse("t_000000000000").unwrap();
     let upcoming = world.state().revision.next();
     world.node.hub.publish(upcoming, vec![reeve_domain::Event::Gone(gone)]);
@@ -150,7 +151,7 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     for _ in 0..20 {
         groups.list_regions(v1::ListRegionsRequest::default()).await.unwrap();
     }
-    // That change revokes the principal.
+    // The command that creates that revision revokes the watcher's principal.
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     let revoke = v1::RevokePrincipalRequest {
         request_id: id(),
@@ -170,9 +171,9 @@ async fn a_change_that_comes_with_a_revocation_is_not_delivered() {
     assert_eq!(reason(&ended), "PRINCIPAL_REVOKED");
 }
 
-/// Changes to other tenants do not suppress a stream's bookmarks (compare etcd 15220).
+/// A stream still gets bookmarks when none of the changes concern its tenants (compare etcd 15220).
 #[tokio::test]
-async fn a_stream_gets_bookmarks_while_only_other_tenants_change() {
+async fn a_stream_gets_bookmarks_when_no_change_concerns_its_tenants() {
     let world = TestNode::founded().await;
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     for number in 0..10 {
@@ -200,8 +201,8 @@ async fn a_stream_gets_bookmarks_while_only_other_tenants_change() {
     }
 }
 
-/// Watchers with fleet scope share one encoded message. A watcher with limited scope gets its own, with only its
-/// tenants.
+/// Watchers that may see the whole fleet share one encoded message. A watcher with a limited scope gets a separate
+/// message, which contains only the tenants in its scope.
 #[tokio::test]
 async fn a_limited_watcher_gets_only_its_tenants_while_others_get_all() {
     let (world, mut hand, _) = onboarding("cho-ray").await;

@@ -1,4 +1,4 @@
-//! Which records an agent is sent, and which are not sent again.
+//! Tests of when the registry sends a tenant's record to an agent, and when it wakes the agents' sessions.
 
 use futures::FutureExt;
 use reeve_domain::cluster::agent_record::StatementBody;
@@ -10,7 +10,8 @@ use crate::api::services::agent::records::DeliveredRecords;
 use crate::api::tests::fake_agent::{ONBOARD, onboarding, wait_for};
 use crate::api::tests::*;
 
-/// The tenants whose records a scan would send, each with its revision.
+/// Scans `state` for tenant records that the agent does not have yet. Returns the tenant id and revision of each
+/// record.
 fn pending_records(delivered: &mut DeliveredRecords, state: &State) -> Vec<(TenantId, Revision)> {
     let agent = Name::parse("vn-1").unwrap();
     let group = state.group_of_agent(&agent).unwrap();
@@ -23,7 +24,7 @@ fn pending_records(delivered: &mut DeliveredRecords, state: &State) -> Vec<(Tena
 }
 
 #[tokio::test]
-async fn a_record_is_sent_again_only_if_its_own_fields_change() {
+async fn a_tenants_record_is_sent_again_only_if_a_field_in_the_record_changes() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     let id = TenantId::parse(&created.tenant.unwrap().id).unwrap();

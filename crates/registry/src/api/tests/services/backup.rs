@@ -1,4 +1,4 @@
-//! BackupService with a fake agent: dry runs, which stores and keys an agent may fetch, and paging.
+//! Tests of BackupService with a fake agent. They cover dry runs, paging, and an agent's access to stores and keys.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ use crate::api::tests::*;
 const SECRET: &str = "a-secret-that-the-state-must-not-hold";
 const NEW_TENANT_STEPS: usize = 8;
 
-/// A node with the tenants cho-ray and hue, and no store. Also returns its agent's channel.
+/// Starts a node with the tenants cho-ray and hue, and no backup store. Returns the node, its fake agent and the
+/// agent's gRPC channel.
 pub(super) async fn start() -> (TestNode, FakeAgent, Channel) {
     let world = TestNode::founded().await;
     let channel = join_agent(&world, "vn-1").await;
@@ -63,7 +64,7 @@ async fn succeed(agent: &mut FakeAgent, steps: usize) {
     }
 }
 
-/// A request with a tenant, and default values otherwise.
+/// Builds a request for a tenant. Fields that are not given keep their default values.
 macro_rules! request {
     ($message:ident, $tenant:expr $(, $field:ident: $value:expr)*) => {
         v1::$message { tenant: $tenant.into(), $($field: $value.into(),)* ..Default::default() }
@@ -148,7 +149,7 @@ async fn every_change_has_a_dry_run() {
     let would = backups.recover_group(recover).await.unwrap().into_inner();
     assert_eq!(would.evacuation.unwrap().tenants[0].reason, "BAD_FIELD");
     let cancel = v1::CancelEvacuationRequest { request_id: id(), group: "vn-1".into(), validate_only: true };
-    // The dry run has started nothing.
+    // The dry run of `recover_group` started no evacuation, so there is nothing to cancel.
     assert_eq!(reason(&backups.cancel_evacuation(cancel).await.unwrap_err()), "OPERATION_NOT_FOUND");
     let drain = v1::DrainGroupRequest {
         request_id: id(),
@@ -181,7 +182,7 @@ async fn every_change_has_a_dry_run() {
 }
 
 #[tokio::test]
-async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
+async fn masking_has_dry_runs_and_an_agent_gets_the_mask_key_only_while_its_step_runs() {
     let (world, mut agent, channel) = start().await;
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     backups.add_store(bucket()).await.unwrap();
@@ -203,7 +204,8 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
     succeed(&mut agent, 1).await;
     let before = world.state().revision;
     assert_eq!(reason(&agents.get_mask_key(request).await.unwrap_err()), "PERMISSION_DENIED");
-    // Wait for the refusal's background audit record, or the next dry run would seem to have changed the State.
+    // The refusal is written to the audit log in the background. Wait for that write. Otherwise the next dry run
+    // would seem to have changed the State.
     wait_for(&world, |state| state.revision > before).await;
 
     dry_run_then_apply!(world, masks.draft_mask_rules(request!(DraftMaskRulesRequest, "hue")));
@@ -220,7 +222,7 @@ async fn masking_has_dry_runs_and_its_key_goes_only_to_the_open_step() {
 }
 
 #[tokio::test]
-async fn an_agent_gets_a_store_and_a_key_only_for_its_open_step() {
+async fn an_agent_gets_a_store_and_a_key_only_while_its_current_step_needs_them() {
     let (world, mut agent, channel) = start().await;
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));
     backups.add_store(bucket()).await.unwrap();

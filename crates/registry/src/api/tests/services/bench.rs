@@ -13,7 +13,7 @@ async fn the_empty_call_is_served_if_enabled() {
     let empty = |channel| async move { BenchServiceClient::new(channel).empty(v1::EmptyRequest {}).await };
     empty(world.channel_as(ADMIN)).await.unwrap();
 
-    // It passes through the same middleware as every other call.
+    // The empty call is authenticated and authorized like every other call.
     let auditor = enrol(&world, v1::Role::Auditor, "vera", &[]).await;
     assert_eq!(reason(&empty(auditor).await.unwrap_err()), "PERMISSION_DENIED");
     let nobody = empty(world.channel_as_nobody()).await.unwrap_err();

@@ -16,7 +16,8 @@ use tonic::Streaming;
 use crate::api::tests::fake_agent::{FakeAgent, ONBOARD, resolve, session_request, wait_for};
 use crate::api::tests::*;
 
-/// A CA bundle of about 200 KB that repeats one Base64 digit. With "A", its certificate is `CA_DER_BYTES` zero bytes.
+/// Returns a CA bundle of about 200 KB that repeats one Base64 digit. If the digit is "A", the certificate decodes to
+/// `CA_DER_BYTES` zero bytes.
 fn bundle(digit: &str) -> String {
     let lines = format!("{}\n", digit.repeat(64)).repeat(CA_DER_BYTES / 48);
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
@@ -27,7 +28,7 @@ fn endpoint(host: &str) -> v1::Endpoint {
     v1::Endpoint { network: "default".into(), host: host.into(), port: 5432 }
 }
 
-/// The facts of an agent that can use its server.
+/// The facts that an agent reports when its external server is up and usable.
 pub(in crate::api::tests) fn facts(server_ca_pem: String) -> v1::MemberFacts {
     v1::MemberFacts {
         endpoints: vec![endpoint("writer.example")],
@@ -134,7 +135,7 @@ fn assert_refused<T>(result: Result<T, Status>, words: &str) {
 }
 
 #[tokio::test]
-async fn agents_of_the_wrong_kind_and_the_providers_host_names_are_refused() {
+async fn an_agent_is_refused_if_it_is_of_the_wrong_kind_or_claims_a_providers_host_name() {
     let node = TestNode::founded().await;
     let _acting = join_external(&node, "rds-1").await;
     let mut access = AccessServiceClient::new(node.channel_as(ADMIN));
@@ -154,7 +155,7 @@ async fn agents_of_the_wrong_kind_and_the_providers_host_names_are_refused() {
     }
     assert_refused(join(&node, &other, "vn-1.example", true).await, "--external");
     join(&node, &other, "vn-1.example", false).await.unwrap();
-    // An agent may run on its own server's host.
+    // An agent of the external group may use the host name of that group's server.
     let spare = token(&node, invitation("rds-2", "rds", true)).await;
     join(&node, &spare, "writer.example", true).await.unwrap();
 
@@ -230,7 +231,7 @@ async fn news(watch: &mut Streaming<v1::WatchResponse>) -> Event {
     }
 }
 
-/// Starts a watch, and counts the resolutions of its listing that have the bundle.
+/// Starts a watch and reads its initial listing. Returns the stream, and how many resolutions included the CA bundle.
 async fn list(node: &TestNode, external_ca_once: bool) -> (Streaming<v1::WatchResponse>, usize) {
     let request = v1::WatchRequest { external_ca_once, ..Default::default() };
     let mut resolver = ResolverServiceClient::new(node.channel_as(ADMIN));
@@ -286,7 +287,7 @@ async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
 
     let ((mut released, each), (mut current, once)) = (list(&node, false).await, list(&node, true).await);
     assert_eq!((each, once), (TENANTS, 1));
-    // The next heartbeat omits the CA again, which must not erase the stored one.
+    // The first heartbeat reports a new CA. The second heartbeat omits the CA, and must not erase the stored CA.
     beat(&agent, facts(new.clone())).await;
     beat(&agent, facts(String::new())).await;
     let Event::Delta(delta) = news(&mut current).await else { panic!("no delta") };

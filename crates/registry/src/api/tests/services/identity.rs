@@ -1,4 +1,4 @@
-//! API tokens and browser sessions, through the gateway that the web listener uses.
+//! Tests of API tokens and browser sessions. The calls go through the same gateway that the web listener uses.
 
 use reeve_proto::v1::audit_service_client::AuditServiceClient;
 use reeve_proto::v1::identity_service_client::IdentityServiceClient;
@@ -29,7 +29,7 @@ impl Web {
         self.at("127.0.0.1:1", credential)
     }
 
-    /// The caller's principal, or the reason for refusing it.
+    /// Calls `WhoAmI`. Returns the caller's principal id, or the error reason if the call is refused.
     async fn who(&self, credential: &Credential) -> String {
         let mut access = AccessServiceClient::new(self.channel(credential));
         match access.who_am_i(v1::WhoAmIRequest {}).await {
@@ -121,7 +121,7 @@ async fn a_revoked_token_stops_working_and_reusing_its_name_does_not_revive_it()
 }
 
 #[tokio::test]
-async fn a_tokens_expiry_ends_its_open_streams() {
+async fn open_streams_end_when_their_token_expires() {
     let world = TestNode::founded().await;
     let web = Web::of(&world, Options::default());
     let mut admin = IdentityServiceClient::new(world.channel_as(ADMIN));
@@ -174,7 +174,8 @@ async fn a_stolen_cookie_stops_when_its_session_or_its_person_is_revoked() {
     let mut access = AccessServiceClient::new(world.channel_as(ADMIN));
     access.revoke_principal(revoke).await.unwrap();
     assert_eq!(end_of(stream).await, "SIGN_IN_REQUIRED");
-    // The node's own State shows that the session has ended, so a slow or missing leader cannot change the answer.
+    // The node's own State shows that the session has ended, so the node refuses the calls without asking the leader.
+    // A slow or missing leader therefore cannot change the answer.
     let rounds = world.node.consensus.read_rounds();
     for _ in 0..20 {
         assert_eq!(web.who(&second).await, "SIGN_IN_REQUIRED");
@@ -211,7 +212,7 @@ async fn an_idle_session_is_refused_and_a_use_is_recorded() {
 }
 
 #[tokio::test]
-async fn an_admins_token_or_session_cannot_become_lasting_access() {
+async fn an_admins_token_or_session_cannot_be_used_to_gain_permanent_access() {
     let world = TestNode::founded().await;
     let web = Web::of(&world, Options::default());
     let token = api_token(&world, "ci", v1::Role::Admin, &[]).await;
@@ -246,7 +247,8 @@ async fn an_admins_token_or_session_cannot_become_lasting_access() {
     let link = service.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
     assert_eq!(outcome(link), "PERMISSION_DENIED");
 
-    // A certificate for an SSO or token identity is refused unless it belongs to a session, even if the CA signed it.
+    // These certificates name an SSO user and an API token, and the CA signed them. They are still refused, because
+    // they belong to no session.
     for kind in ["sso/ann", "token/ci"] {
         let mut access = AccessServiceClient::new(world.channel_as(&format!("spiffe://hospital/{kind}")));
         assert_eq!(outcome(access.who_am_i(v1::WhoAmIRequest {}).await), "SIGN_IN_REQUIRED");
@@ -333,7 +335,7 @@ async fn a_limited_token_reaches_only_its_tenants() {
 }
 
 #[tokio::test]
-async fn guesses_are_rate_limited_by_address_and_lock_out_no_valid_credential() {
+async fn wrong_credentials_are_rate_limited_by_address_while_valid_ones_still_work() {
     let world = TestNode::founded().await;
     let mut options = Options::default();
     options.limits.rates = Rates { join: Rate::new(1, 3), ..Rates::default() };
@@ -364,7 +366,7 @@ async fn guesses_are_rate_limited_by_address_and_lock_out_no_valid_credential() 
 }
 
 #[test]
-fn groups_and_the_time_of_sign_in_reach_the_leader() {
+fn a_call_forwarded_to_the_leader_keeps_the_callers_groups_and_sign_in_time() {
     let id = reeve_pki::SpiffeId::parse("spiffe://hospital/sso/vera").unwrap();
     let caller = Caller::new(Some(id), None, "127.0.0.1:1".parse().unwrap()).with_sign_in(SignIn {
         secret_hash: Some([1; 32]),

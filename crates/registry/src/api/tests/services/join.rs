@@ -76,7 +76,7 @@ async fn a_token_admits_one_request_which_may_be_repeated() {
     }
 }
 
-/// The configuration of a joining node, with all its files in this folder.
+/// The configuration of a joining node that keeps all its files in `folder`.
 fn second_node(world: &TestNode, folder: &Path) -> Config {
     let data_dir = folder.join("data");
     std::fs::create_dir(&data_dir).unwrap();
@@ -115,15 +115,16 @@ async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     assert_eq!(roll(), [1, 2]);
     let stolen = ["node.crt", "node.pem"].map(|name| std::fs::read(path(name)).unwrap());
 
-    // If no node responds, the data directory is kept: it may be all that is left of the cluster.
+    // If no node responds, the rejoin keeps the data directory, because it may hold the last copy of the cluster's
+    // data.
     let mut single_node = config.clone();
     single_node.seeds.api = vec!["127.0.0.1:1".into()];
     rejoin::rejoin(&single_node, None).await.unwrap_err();
     rejoin::check(&config.data_dir).unwrap();
     assert_eq!(Consensus::owner_of(&config.data_dir).unwrap(), 2);
 
-    // Interrupt the rejoin after the response, before the certificate is saved. Repeating the rejoin must not create
-    // yet another id.
+    // Make the rejoin fail after it has received its new id, but before it saves the certificate. Repeating the
+    // rejoin must not create another id.
     std::fs::create_dir(path("ca.crt.tmp")).unwrap();
     rejoin::rejoin(&config, None).await.unwrap_err();
     assert_eq!(roll(), [1, 3]);
@@ -220,10 +221,11 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     assert_eq!(world.state().nodes.len(), 1);
 }
 
-/// Repeating a join request returns the original response, with the old id. An interrupted rejoin may find the request
-/// that is left over from the node's first join, and repeat it. The rejoin must not mistake the old id for a new one.
+/// A node's first join may leave its request on disk, and an interrupted rejoin may send that request again. The
+/// registry then returns the original response, which contains the node's old id. The rejoin must not mistake that id
+/// for a new id.
 #[tokio::test]
-async fn a_rejoin_never_takes_an_id_that_the_node_had() {
+async fn a_rejoin_never_reuses_an_earlier_id_of_the_node() {
     let world = TestNode::founded().await;
     let folder = tempfile::tempdir().unwrap();
     let config = second_node(&world, folder.path());
@@ -238,11 +240,11 @@ async fn a_rejoin_never_takes_an_id_that_the_node_had() {
     leave_request();
     assert_eq!(join::join(&config, &first).await.unwrap().id, 2);
 
-    // The join was interrupted before it deleted its request.
+    // Simulate a join that was interrupted before it deleted its request files.
     leave_request();
     let refused = rejoin::rejoin(&config, Some(&first)).await.unwrap_err();
     assert!(!data.join("owner.json").exists(), "{refused:#}");
-    // The rejoin was interrupted too. It ran an earlier release, which left the request in place.
+    // Simulate an interrupted rejoin by an earlier release, which did not delete the request files.
     leave_request();
     let refused = format!("{:#}", rejoin::rejoin(&config, Some(&first)).await.unwrap_err());
     assert!(refused.contains("its old id 2"), "{refused}");
@@ -286,7 +288,7 @@ async fn a_token_works_only_for_the_kind_of_join_it_was_created_for() {
 }
 
 #[tokio::test]
-async fn every_certificate_is_audited_with_its_serial() {
+async fn every_issued_certificate_is_in_the_audit_log_with_its_serial_number() {
     let world = TestNode::founded().await;
     enrol(&world, v1::Role::Auditor, "minh", &[]).await;
     let records = world.node.archive.records("fleet", 1, 100).unwrap();

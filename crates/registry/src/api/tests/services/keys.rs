@@ -1,4 +1,4 @@
-//! Dry runs of key changes, and the proof of the root key that some changes need.
+//! Tests of key changes. Each change has a dry run, and some changes need proof that the caller has the root key.
 
 use reeve_convert::key::recovery_subject;
 use reeve_keys::{KeyRing, RecoveryKey, RootKey};
@@ -8,7 +8,7 @@ use crate::api::tests::dry_run::dry_run_then_apply;
 use crate::api::tests::*;
 
 #[tokio::test]
-async fn key_changes_have_dry_runs_and_a_recovery_key_needs_the_root_key() {
+async fn key_changes_have_dry_runs_and_setting_a_recovery_key_needs_the_root_key() {
     let world = TestNode::founded().await;
     let mut keys = KeyServiceClient::new(world.channel_as(ADMIN));
     let rotate = v1::RotateKeyRequest { root: true, ..Default::default() };

@@ -10,7 +10,7 @@ fn remove(node_id: u64, confirm: &str, force: bool) -> v1::RemoveNodeRequest {
 }
 
 #[tokio::test]
-async fn removing_a_node_needs_confirmation_and_refuses_the_last_voter() {
+async fn removing_a_node_needs_confirmation_and_the_last_voter_cannot_be_removed() {
     let world = TestNode::founded().await;
     let mut cluster = ClusterServiceClient::new(world.channel_as(ADMIN));
     for confirm in ["", "1", "clinic/1", "hospital/2"] {

@@ -1,4 +1,5 @@
-//! An online move with fake agents: its plan, the inputs of its steps, pausing clients, and the switch to the target.
+//! Tests an online move of a tenant, with fake agents. The test checks the plan, the input of each step, the pause for
+//! clients, and the switch to the target group.
 
 use reeve_domain::machine::operation::Goal;
 use reeve_proto::v1::backup_service_client::BackupServiceClient;
@@ -15,7 +16,7 @@ use crate::api::tests::*;
 
 const VERIFIER: &str = "SCRAM-SHA-256$4096:c2FsdA==$c3RvcmVk:c2VydmVy";
 
-/// Adds the group vn-2, and a store without a schedule.
+/// Adds the target group vn-2 and a backup store, and turns scheduled backups off.
 async fn add_target(world: &TestNode) -> (FakeAgent, Channel) {
     let channel = join_agent(world, "vn-2").await;
     let facts = v1::MemberFacts {
@@ -83,7 +84,7 @@ async fn next_change(watch: &mut Streaming<v1::WatchResponse>) -> v1::Resolution
 }
 
 #[tokio::test]
-async fn an_online_move_is_planned_holds_its_clients_and_switches_on_request() {
+async fn an_online_move_is_planned_then_pauses_clients_and_switches_on_request() {
     let (world, mut source, source_channel) = start().await;
     let (mut target, target_channel) = add_target(&world).await;
     let mut backups = BackupServiceClient::new(world.channel_as(ADMIN));

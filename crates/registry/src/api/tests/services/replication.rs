@@ -52,7 +52,7 @@ impl Member {
         Ok(self.0.clone().sync_replication(request).await?.into_inner())
     }
 
-    /// The topology, and whether a lease was granted.
+    /// Sends the report. Returns the topology, and whether the registry granted a lease.
     async fn sync(&self, report: &Report) -> (v1::Topology, bool) {
         let answer = self.send(convert::replication::report(report)).await.unwrap();
         (answer.topology.unwrap(), answer.lease_granted)
@@ -80,7 +80,7 @@ fn standby(epoch: u64, quiet_ms: u64) -> Report {
     }
 }
 
-/// Repeats a step until it returns something.
+/// Repeats `step` until it returns `Some`.
 async fn until<T>(mut step: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
@@ -92,7 +92,7 @@ async fn until<T>(mut step: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// A tenant on the primary vn-1, with the synchronous standby vn-2.
+/// Sets up a group with one tenant, the primary vn-1 and the synchronous standby vn-2.
 async fn pair() -> (TestNode, Member, Member) {
     let (node, mut agent, _) = onboarding_in(TestNode::founded().await, "cho-ray").await;
     agent.carry_out(&ONBOARD).await;
@@ -126,7 +126,8 @@ async fn manage(node: &TestNode, request_id: &str, action: Action) -> Result<v1:
     Ok(answer?.into_inner().status.unwrap())
 }
 
-/// Has the candidate confirm its quorum. Returns whether the response that promotes it also grants a lease.
+/// Makes the candidate report that it has applied the quorum in `topology`, until the registry completes the
+/// promotion. Returns whether the registry's last response also grants a lease.
 async fn promote(candidate: &Member, topology: v1::Topology) -> bool {
     let report = Report {
         quorum_revision: topology.quorum.map(|quorum| Revision(quorum.revision)),
@@ -188,8 +189,8 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
 async fn a_switchover_is_carried_out_once_and_the_old_primary_can_be_removed() {
     let (node, one, two) = pair().await;
     let switchover = || Action::Switchover(Switchover::default());
-    // Retry, because on a slow machine the primary's report may have expired. The switchover is then refused, and its
-    // request id stays usable.
+    // On a slow machine the primary's report may have expired, and the registry then refuses the switchover. A
+    // refused request does not use up its request id, so retry with the same id.
     let begun = until(async || {
         one.sync(&primary(1, "vn-2")).await;
         manage(&node, "s-1", switchover()).await.ok()
@@ -231,7 +232,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     let mut upstream = convert::replication::report(&primary(1, "vn-2"));
     upstream.lsn = 900;
     (upstream.standbys[0].streaming, upstream.standbys[0].slot_lost) = (false, true);
-    // A reported standby that is not a member is left out.
+    // The primary also reports vn-9, which is not a member of the group. The status must leave vn-9 out.
     upstream.standbys.extend(convert::replication::report(&primary(1, "vn-9")).standbys);
     let behind = v1::ReplicationReport {
         lsn: 500,
@@ -262,7 +263,8 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     assert!(dismissed.members[1].diverged.is_none());
     assert!(manage(&node, "d-1", dismiss()).await.is_ok());
     assert_eq!(reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()), "BAD_FIELD");
-    // A dismissal does not hide different diverged WAL that is reported later.
+    // A dismissal applies only to the WAL that was reported. If the standby later reports other diverged WAL, the
+    // status shows it.
     let mut again = behind.clone();
     again.diverged.as_mut().unwrap().bytes = 8;
     until(async || {
@@ -273,7 +275,7 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
 }
 
 #[tokio::test]
-async fn a_single_member_gets_its_admission_list_and_lease_renewals_are_not_rate_limited() {
+async fn a_groups_only_member_gets_its_admission_list_and_renews_its_lease_without_a_rate_limit() {
     let rates = Rates { write: Rate::new(1, 10), ..Rates::default() };
     let (node, mut agent, created) = onboarding_in(TestNode::with_rates(rates).await, "cho-ray").await;
     let one = Member::of(&node, "vn-1");
@@ -298,7 +300,7 @@ async fn a_single_member_gets_its_admission_list_and_lease_renewals_are_not_rate
 }
 
 #[tokio::test]
-async fn no_join_token_is_created_for_a_standby_that_would_be_unable_to_join() {
+async fn a_join_token_is_refused_for_a_standby_that_could_not_join() {
     let node = TestNode::founded().await;
     join_agent(&node, "vn-1").await;
     let mut access = AccessServiceClient::new(node.channel_as(ADMIN));
@@ -306,6 +308,6 @@ async fn no_join_token_is_created_for_a_standby_that_would_be_unable_to_join() {
         let refused = access.create_join_token(standby_token(&name, "vn")).await.unwrap_err();
         assert!(refused.message().contains(why), "{refused}");
     }
-    // A member may always join again.
+    // An existing member of the group may always join again.
     access.create_join_token(standby_token("vn-1", "vn")).await.unwrap();
 }

@@ -1,4 +1,5 @@
-//! Credential rotation: which password each caller receives, and who counts as holding it.
+//! Tests of credential rotation. They check which password each caller receives, and which clients are listed as
+//! holders of a password.
 
 use reeve_proto::v1::database_service_client::DatabaseServiceClient;
 use reeve_proto::v1::resolver_service_client::ResolverServiceClient;
@@ -20,7 +21,7 @@ fn rotate(tenant: &str, leaked: bool) -> v1::RotateCredentialRequest {
 }
 
 #[tokio::test]
-async fn only_the_agent_gets_the_next_password_until_it_is_published() {
+async fn before_the_next_password_is_published_only_the_agent_gets_it() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;
@@ -75,7 +76,7 @@ async fn only_the_agent_gets_the_next_password_until_it_is_published() {
 }
 
 #[tokio::test]
-async fn a_credentials_holder_is_listed_until_it_releases_the_credential() {
+async fn a_client_is_listed_as_a_holder_until_it_acknowledges_the_new_credential() {
     let (world, mut hand, created) = onboarding("cho-ray").await;
     hand.carry_out(&ONBOARD).await;
     wait_for(&world, |state| state.open.is_empty()).await;

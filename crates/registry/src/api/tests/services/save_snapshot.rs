@@ -1,4 +1,5 @@
-//! Only an admin can save a snapshot, and the audit record is written first.
+//! Only an admin can save a snapshot. The registry writes the audit record of the save first, so the snapshot includes
+//! that record.
 
 use reeve_domain::access::role::Role;
 use reeve_domain::audit::decode;

@@ -1,4 +1,4 @@
-//! SchemaService as its callers see it: who may call what, and what an agent receives.
+//! Tests of SchemaService. An admin pushes a schema, and an agent may fetch the schema but not push it.
 
 use reeve_domain::digest;
 use reeve_domain::schema::CHUNK_BYTES_MAX;
@@ -10,7 +10,7 @@ fn hash(chunk: &[u8]) -> Vec<u8> {
     digest::of_bytes(&[chunk]).to_vec()
 }
 
-/// A push of one version, whose file has these chunks.
+/// A request that pushes one migration. The migration's file consists of `chunks`.
 pub(crate) fn push_of(chunks: &[Vec<u8>]) -> v1::PushSchemaRequest {
     let file = v1::SchemaFile {
         path: "1_init.sql".into(),
@@ -28,7 +28,7 @@ pub(crate) fn push_of(chunks: &[Vec<u8>]) -> v1::PushSchemaRequest {
 }
 
 #[tokio::test]
-async fn an_agent_fetches_what_an_admin_pushed() {
+async fn an_agent_fetches_the_schema_that_an_admin_pushed() {
     let world = TestNode::founded().await;
     let mut admin = SchemaServiceClient::new(world.channel_as(ADMIN));
     let mut agent = SchemaServiceClient::new(join_agent(&world, "vn-1").await);
@@ -53,7 +53,7 @@ async fn an_agent_fetches_what_an_admin_pushed() {
     let channel = agent.get_schema(get()).await.unwrap().into_inner().schema.unwrap();
     assert_eq!(channel.revision, world.state().revision.0);
     let hashes = channel.versions[0].file.clone().unwrap().chunk_hashes;
-    // A response holds 1 MiB: four of these chunks.
+    // A response holds at most 1 MiB, which is four of these chunks.
     for (from, to) in [(0, 4), (4, 5)] {
         let hashes = hashes[from..].to_vec();
         let fetched = agent.get_schema_chunks(v1::GetSchemaChunksRequest { hashes }).await;

@@ -38,7 +38,7 @@ async fn a_tenant_is_onboarded_resolved_suspended_and_deleted() {
     let elsewhere = v1::ResolveRequest { network: "vpn".into(), ..resolve("cho-ray") };
     assert_eq!(reason(&resolver.resolve(elsewhere).await.unwrap_err()), "BAD_FIELD");
 
-    // The watcher receives the changes in order, and never a host of a tenant that is not serving.
+    // The watcher receives the changes in order. A change includes a host only while the tenant is serving.
     let mut last = 0;
     loop {
         let event =

@@ -5,8 +5,9 @@
 //!                  ▲                                          └─────► archive (audit log, operations, history)
 //! controllers ─────┘
 //! ```
-//! `node` starts and stops all of it, and `authority` encrypts secrets and signs certificates. `bootstrap` creates or
-//! joins a cluster; `backup` and `recovery` bring one back. `notify` and `telemetry` report to operators.
+//! `node` starts and stops these components, and `authority` encrypts secrets and signs certificates. `bootstrap`
+//! creates or joins a cluster, and `backup` and `recovery` restore a cluster. `notify` and `telemetry` report to
+//! operators.
 
 pub mod api;
 pub mod archive;

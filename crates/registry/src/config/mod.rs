@@ -46,7 +46,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The addresses that the node listens on.
     pub listen: Listen,
-    /// The addresses at which others reach the node.
+    /// The addresses at which clients, agents and other nodes reach this node.
     pub advertise: Advertise,
     /// The listener of the REST API and the console.
     pub web: Web,
@@ -98,7 +98,7 @@ pub struct Listen {
     pub http: SocketAddr,
 }
 
-/// The addresses at which others reach the node.
+/// The addresses at which clients, agents and other nodes reach this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Advertise {
@@ -126,8 +126,8 @@ pub struct Identity {
 pub struct Keys {
     /// Always `file`. Vault and AWS KMS are set for the whole cluster, with `reeve key provider`.
     pub provider: KeyProvider,
-    /// The file with the root key: 64 hex digits, mode 0600, the same on every node. Required. With another
-    /// provider the file need not exist; if that provider is lost, it can hold the recovery key.
+    /// The file with the root key: 64 hex digits, mode 0600, the same on every node. Required. If the cluster uses
+    /// Vault or AWS KMS, the file need not exist. If that provider is lost, put the recovery key in this file.
     pub path: PathBuf,
 }
 
@@ -143,13 +143,13 @@ pub enum KeyProvider {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// Heartbeat and election timing: `lan` for nodes at one site, `wan` for distant nodes. Use the same on
+    /// Heartbeat and election timing: `lan` for nodes at one site, `wan` for distant nodes. Use the same profile on
     /// every node.
     pub profile: RaftProfile,
     /// The number of log entries between snapshots. At least 1.
     pub snapshot_entries: u64,
-    /// The number of log entries kept before a snapshot, so that a node that was briefly down catches up
-    /// without one.
+    /// The number of log entries to keep although a snapshot covers them. They let a node that was briefly down catch
+    /// up without receiving a snapshot.
     pub trailing_entries: u64,
     /// The interval at which the nodes compare their states to detect divergence. At least 100 ms.
     pub compare_ms: u64,
@@ -159,12 +159,14 @@ pub struct Raft {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Disk {
-    /// With less free space than this, the node accepts no changes but still serves reads. Capped at an
+    /// With less free space than this, the node accepts no changes but still serves reads. The value is capped at an
     /// eighth of the disk.
     pub reserve_mb: u64,
-    /// The size of a placeholder file that the node deletes if the disk is too full to start. 0: none.
+    /// The size of a placeholder file. The node deletes the file if it cannot start because the disk is full. 0: no
+    /// file.
     pub ballast_mb: u64,
-    /// A log flush that takes longer is slow. After three in a row, a leader transfers leadership.
+    /// A log flush that takes at least this long counts as slow. After three slow flushes in a row, a leader transfers
+    /// leadership.
     pub slow_flush_ms: u64,
 }
 
@@ -172,7 +174,8 @@ pub struct Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Scrub {
-    /// The interval between scrubs, which check stored data for corruption. One also runs after each start. At least 1 s.
+    /// The interval between scrubs, at least 1 s. A scrub checks stored data for corruption. The node also runs a
+    /// scrub after each start.
     pub every_ms: u64,
     /// The maximum read rate of a scrub, 1 to 10000 MB/s.
     pub mb_per_s: u64,
@@ -214,7 +217,7 @@ pub enum RaftProfile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Dial {
-    /// The `host:port` to use for a node instead of its advertised peer address, by node id.
+    /// Maps a node id to the `host:port` to use instead of that node's advertised peer address.
     pub peers: BTreeMap<String, String>,
 }
 
@@ -342,12 +345,12 @@ impl Config {
         self.dialled().map(drop)
     }
 
-    /// Where the API is reached.
+    /// The address at which clients and agents reach this node's API.
     pub fn api_address(&self) -> String {
         or_else(&self.advertise.api, self.listen.api)
     }
 
-    /// Where peers reach this node.
+    /// The address at which other nodes reach this node.
     pub fn peer_address(&self) -> String {
         or_else(&self.advertise.peer, self.listen.peer)
     }
@@ -364,7 +367,8 @@ impl Config {
         peers.collect()
     }
 
-    /// The number of threads that serve calls. The default is one on a small machine, where more would only contend.
+    /// The number of threads that serve calls. On a small machine the default is one thread, because more threads
+    /// would only compete for the cores.
     pub fn worker_threads(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         match self.runtime.worker_threads {

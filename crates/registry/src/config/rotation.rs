@@ -17,7 +17,7 @@ pub struct Rotation {
     pub at_once: usize,
 }
 
-/// With a shorter interval, rotations would run continuously.
+/// The minimum for `every_ms`. With a shorter interval, rotations would run continuously.
 const EVERY_MIN_MS: u64 = 10_000;
 const AT_ONCE_MAX: usize = 64;
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use crate::sign_in::issuer;
 
-/// The OpenID Connect provider, and which of its groups get which role. Use the same on every node.
+/// The OpenID Connect provider, and the mapping from its groups to roles. Use the same settings on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Sso {
@@ -18,20 +18,21 @@ pub struct Sso {
     pub issuer: String,
     /// Reeve's client id at the provider.
     pub client_id: String,
-    /// A file with the client's secret, which is read for each sign-in. Empty: a public client.
+    /// A file with the client's secret. The file is read for each sign-in. Empty: a public client.
     pub client_secret_file: PathBuf,
-    /// The client id for `reeve login`. It may equal `client_id`, to use that client without its secret. Empty: the
-    /// console's client and secret.
+    /// The client id for `reeve login`. Set it to the same value as `client_id` to use that client without its secret.
+    /// Empty: `reeve login` uses `client_id` and `client_secret_file`, like the console.
     pub cli_client_id: String,
     /// A file with the secret of `cli_client_id`. Empty: a public client.
     pub cli_client_secret_file: PathBuf,
     /// Sends a client's id and secret in the form (`client_secret_post`) instead of the Authorization header.
     pub secret_in_form: bool,
-    /// Uses PKCE in the device flow if the provider announces PKCE. The console always uses it.
+    /// Uses PKCE in the device flow if the provider announces support for it. The console always uses PKCE.
     pub device_pkce: bool,
     /// More parameters for the provider's sign-in page, as a query string.
     pub authorization_parameters: String,
-    /// How often the provider is asked again about each session that has a refresh token. 0: never.
+    /// How often the leader rechecks each session with the provider. Only sessions that have a refresh token are
+    /// rechecked. 0: never.
     pub recheck_ms: u64,
     /// A PEM file with the only CAs to trust for the provider. Empty: the default CAs.
     pub ca_file: PathBuf,
@@ -39,7 +40,7 @@ pub struct Sso {
     pub scopes: String,
     /// The claim that a person's principal is named after.
     pub name_claim: String,
-    /// The claim that lists a person's groups. Dots lead into nested claims, as in `realm_access.roles`.
+    /// The claim that lists a person's groups. Use dots to name a nested claim, as in `realm_access.roles`.
     pub groups_claim: String,
     /// The groups whose members are admins.
     pub admin_groups: Vec<String>,
@@ -47,11 +48,11 @@ pub struct Sso {
     pub operator_groups: Vec<String>,
     /// The groups whose members are auditors, unless they have one of the other roles.
     pub auditor_groups: Vec<String>,
-    /// The e-mail addresses of further admins. The provider must report an address as verified.
+    /// The e-mail addresses of additional admins. The provider must report an address as verified.
     pub admin_emails: Vec<String>,
-    /// The e-mail addresses of further operators. The provider must report an address as verified.
+    /// The e-mail addresses of additional operators. The provider must report an address as verified.
     pub operator_emails: Vec<String>,
-    /// The e-mail addresses of further auditors. The provider must report an address as verified.
+    /// The e-mail addresses of additional auditors. The provider must report an address as verified.
     pub auditor_emails: Vec<String>,
 }
 

@@ -26,7 +26,7 @@ fn read(env: &[(&str, &str)], flags: &[&str]) -> Result<reeve_config::Layered<su
 }
 
 #[test]
-fn the_later_layer_wins() {
+fn a_later_layer_overrides_an_earlier_layer() {
     let env = [
         ("REEVE_REGISTRY_LISTEN__PEER", "127.0.0.1:9401"),
         ("REEVE_REGISTRY_NODE_ID", "2"),
@@ -43,7 +43,7 @@ fn the_later_layer_wins() {
 }
 
 #[test]
-fn each_setting_says_where_it_came_from() {
+fn the_printed_configuration_shows_the_source_of_each_setting() {
     let env = [("REEVE_REGISTRY_LISTEN__PEER", "127.0.0.1:9401")];
     let page = read(&env, &["runtime.drain_ms=10"]).unwrap().print(true);
     let line = |key: &str| page.lines().find(|l| l.starts_with(key)).unwrap_or_default().to_owned();

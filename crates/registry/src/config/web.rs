@@ -20,16 +20,16 @@ pub struct Web {
     /// The URL at which browsers reach the listener, without a path. Empty: the host of `advertise.api` with the
     /// port of `web.listen`.
     pub url: String,
-    /// The PEM file with the listener's certificate chain, which is read again when it changes. Empty: the node's own
-    /// certificate, from the cluster's CA.
+    /// The PEM file with the listener's certificate chain. The node reloads the file when it changes. Empty: the
+    /// node's own certificate, from the cluster's CA.
     pub cert: PathBuf,
     /// The PEM file with the private key of `web.cert`.
     pub key: PathBuf,
     /// Serves HTTP without TLS, for development or a proxy on the same host. Allowed only on a loopback address.
     pub plain_http: bool,
-    /// Open connections. Any more are closed at once.
+    /// The maximum number of open connections. Connections over the limit are closed at once.
     pub connections: usize,
-    /// Open connections from one address. An IPv6 /64 counts as one address.
+    /// The maximum number of open connections from one address. An IPv6 /64 counts as one address.
     pub connections_per_address: usize,
     /// The maximum size of a request's URL and headers. At least 8 kB.
     pub header_bytes: usize,
@@ -37,7 +37,8 @@ pub struct Web {
     pub body_bytes: usize,
     /// The timeout for the TLS handshake, and for receiving a request's body.
     pub request_ms: u64,
-    /// Closes a connection that takes this long to send its next request's headers, or to read any of a response.
+    /// The idle timeout. A connection is closed if the client takes this long to send the headers of its next request,
+    /// or reads no part of a response for this long.
     pub idle_ms: u64,
 }
 
@@ -103,7 +104,8 @@ impl Web {
 }
 
 impl Config {
-    /// Where browsers reach this node's web listener, without a final slash. `None` if it has none.
+    /// The URL at which browsers reach this node's web listener, without a final slash. `None` if the node has no web
+    /// listener.
     pub fn web_url(&self) -> Option<String> {
         let listen = self.web.listen?;
         if !self.web.url.is_empty() {

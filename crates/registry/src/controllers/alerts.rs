@@ -16,7 +16,7 @@ use crate::{NodeContext, controllers, policy};
 const EVERY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the leader keeps between rounds. It is reset in each term.
+/// The state that the leader keeps between rounds. It is reset in each term.
 struct TermState {
     number: u64,
     memory: AlertHistory,
@@ -42,7 +42,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
             led.insert(TermState { number, memory: AlertHistory::default(), census: TenantCounts::default() })
         }
     };
-    // Most rounds find no change, and so skip the cost of confirming leadership.
+    // Evaluate before confirming leadership. Most rounds find no change, and can then skip the confirmation.
     let mut memory = term.memory.clone();
     if news(node, &mut memory, &mut term.census).await.is_none() {
         term.memory = memory;
@@ -52,7 +52,7 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation is postponed"),
     };
-    // Evaluate again after the confirmation: the State now includes all that earlier leaders committed.
+    // Evaluate again, because after the confirmation the State includes every command that earlier leaders committed.
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
@@ -92,8 +92,8 @@ async fn news(
     let liveness = node.liveness.own();
     let (board, terms, all) = (node.database_stats.clone(), node.terms, published.clone());
     let mut counted = std::mem::take(census);
-    // This may read every tenant, so it runs on a blocking thread. The thread does not get background priority, because
-    // it holds the lock on the database statistics, and calls wait for that lock.
+    // The evaluation may read every tenant, so it runs on a blocking thread. The thread keeps normal priority,
+    // because it holds the lock on the database statistics, and API calls wait for that lock.
     let evaluation = tokio::task::spawn_blocking(move || {
         counted.take(&all.state);
         let found = board.with_stats(|stats| {

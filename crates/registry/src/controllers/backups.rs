@@ -1,4 +1,5 @@
-//! Starts scheduled backups, drills and expiry, and deletes expired copies, on the leader only.
+//! Starts scheduled backups, restore drills and the expiry of old backups. Also deletes expired copies of tenants.
+//! Runs on the leader only.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::{NodeContext, controllers, policy};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after planning, as a multiple of the time it took. Planning reads every tenant's backups, and this factor
-/// limits planning to 2 % of a core.
+/// The pause after planning, as a multiple of the time that planning took. Planning reads every tenant's backups, and
+/// this factor limits planning to 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 const COPIES_PER_ROUND: usize = 16;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);

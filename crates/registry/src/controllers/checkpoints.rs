@@ -29,7 +29,8 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     let (send, receive) = watch::channel(Checkpoint::default());
-    // Expiry and verification exclude each other: a verification would report records that expire meanwhile as missing.
+    // This lock keeps expiry and verification from running at the same time. If records expired during a
+    // verification, the verification would report them as missing.
     let reading = tokio::sync::Mutex::new(());
     let all = futures::future::join3(
         write_when_due(&node, send),
@@ -80,9 +81,10 @@ async fn write_when_due(node: &NodeContext, written: watch::Sender<Checkpoint>) 
             Err(error) => {
                 let error = format!("{error:#}");
                 warn!(error, "the audit checkpoint was not written; retrying");
-                // One failure is normal for a new leader, whose archive may still be opening.
+                // Do not record the first failure. One failure is normal on a new leader, which may still be opening
+                // its archive.
                 if pause > RETRY_MIN && node.consensus.published().state.checkpoints.failure.is_none() {
-                    // If the failure cannot be recorded, the next failed attempt tries to record its own.
+                    // If this proposal fails, it is made again after the next failed attempt.
                     let _ = propose(node, Order::Fail { error }).await;
                 }
                 (next_attempt, pause) = (Instant::now() + pause, (pause * 2).min(RETRY_MAX));
@@ -135,7 +137,8 @@ async fn signer(node: &NodeContext) -> anyhow::Result<Signer> {
     Signer::from_seed(&node.authority.open(&seed, KEY_AAD)?).map_err(|why| anyhow!(why))
 }
 
-/// Removes expired records after a checkpoint. It has its own loop, so that a long expiry delays no checkpoint.
+/// Removes expired records after a checkpoint. This is a separate loop, so that a slow removal does not delay the next
+/// checkpoint.
 async fn expire_after_each(
     node: &NodeContext,
     mut written: watch::Receiver<Checkpoint>,

@@ -1,4 +1,4 @@
-//! Raises the cluster version once every member runs a binary that supports the next one.
+//! Raises the cluster version once every member runs a binary that supports the next version.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// `waits` is the last logged reason why the version cannot be raised, so that a reason is not logged repeatedly.
+/// `waits` holds the last logged reason why the version cannot be raised. It keeps the same reason from being logged
+/// in every round.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     let published = node.consensus.published();
     let order = match plan(&published.state, &node.consensus.versions_lately()) {

@@ -52,7 +52,8 @@ impl DatabaseStatsTracker {
         DatabaseStatsTracker { consensus, own: Shared::default() }
     }
 
-    /// Sends measurements to the leader. Without a leader they are dropped; the agent reports again in its next round.
+    /// Sends measurements to the leader. If there is no leader, they are dropped, and the agent reports again in its
+    /// next round.
     pub async fn report(&self, measured: Vec<DatabaseSample>) {
         if self.consensus.is_leader() {
             return self.note(measured);
@@ -77,7 +78,7 @@ impl DatabaseStatsTracker {
         }
     }
 
-    /// A tenant's measurements that this node received as the leader of the current term.
+    /// The measurements of one tenant that this node received as the leader of the current term.
     pub fn own(&self, tenant: &TenantId) -> Option<DatabaseMeasurements> {
         self.this_term(|own| own.stats.get(tenant).cloned())
     }
@@ -121,7 +122,8 @@ impl DatabaseStatsTracker {
         });
     }
 
-    /// Records each tenant's size, and whether its quota blocks growth, as its primary reported them.
+    /// Records each tenant's size, and whether the tenant's quota blocks growth. Both values come from the primary's
+    /// report.
     pub fn note_growth<'a>(&self, loads: impl Iterator<Item = (&'a TenantId, &'a Load)>) {
         let at = wall();
         self.this_term(|own| {

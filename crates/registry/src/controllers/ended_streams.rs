@@ -1,5 +1,5 @@
-//! Removes ended change streams and their secrets, on the leader only. An ended stream is kept until its sink gets a
-//! final event, and this controller removes it if that takes too long.
+//! Removes ended change streams and their secrets, on the leader only. An ended stream is kept until its sink receives
+//! a final event. This controller removes the stream if the event is not delivered in time.
 
 use std::time::Duration;
 

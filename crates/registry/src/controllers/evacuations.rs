@@ -13,7 +13,8 @@ use super::rounds::{NodeRole, Rounds};
 use crate::{NodeContext, policy};
 
 const PAUSE_IDLE: Duration = Duration::from_millis(250);
-/// The pause after progress. It is short, because the next tenant may be able to start at once.
+/// The pause after a round that made progress. It is short, because the operation for the next tenant may be able to
+/// start at once.
 const PAUSE_BUSY: Duration = Duration::from_millis(10);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 

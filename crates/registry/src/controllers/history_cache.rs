@@ -19,10 +19,11 @@ use super::Shared;
 const KEEP: Duration = Duration::from_secs(30);
 /// How long to wait for an agent's answer. Agents poll for questions every second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// A full cache takes about 23 MB. Further answers are not cached.
+/// A full cache takes about 23 MB. While the cache is full, new answers are not cached.
 const ENTRIES_MAX: usize = 1_000;
 
-/// A member's points, or `None` if it sent none in time. All callers wait for the same answer.
+/// The data points of a member's load history, or `None` if the member did not send them in time. All callers wait for
+/// the same answer.
 type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
 /// A member and a tenant. `None` means all of the member's tenants.
 type Key = (Name, Option<TenantId>);
@@ -32,7 +33,7 @@ type Key = (Name, Option<TenantId>);
 pub struct HistoryCache(Shared<BTreeMap<Key, (Instant, Answer)>>);
 
 impl HistoryCache {
-    /// Returns the cached or pending answer. If there is none, calls `ask` to request one.
+    /// Returns the cached or pending answer. If the cache has no entry for `key`, calls `ask` to query the agent.
     pub fn get(
         &self,
         key: Key,

@@ -1,7 +1,7 @@
 //! Holds members' integrity reports and the pending requests for checks, and commits the damage that the members
 //! report.
 //!
-//! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
+//! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,8 +30,8 @@ pub struct IntegrityTracker {
 #[derive(Default)]
 struct Requests {
     unsent: BTreeSet<String>,
-    /// The databases whose request was delivered to the member. Its next report shows each check as pending, or has the
-    /// result.
+    /// The databases for which a request was delivered to the member. The member's next report either shows each check
+    /// as pending or contains its result.
     sent: BTreeSet<String>,
 }
 
@@ -53,7 +53,7 @@ impl IntegrityTracker {
         own.is_some_and(|own| own.unsent.contains(database) || own.sent.contains(database))
     }
 
-    /// Records a member's report, and returns its new requests.
+    /// Records a member's report, and returns the requests that have not been sent to that member yet.
     pub fn exchange(&self, member: &Name, report: Option<Report>) -> Vec<String> {
         let has_reported = report.is_some();
         if let Some(report) = report {

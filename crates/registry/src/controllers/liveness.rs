@@ -29,7 +29,7 @@ pub struct AgentHeartbeat {
     pub progress: Vec<Progress>,
 }
 
-/// How old a follower's copy may be.
+/// The maximum age of a follower's copy of the leader's heartbeats.
 const COPY_AGE_MAX: Duration = Duration::from_millis(900);
 /// How long a follower keeps refreshing its copy after the last call to `snapshot`.
 const WANTED_FOR: Duration = Duration::from_secs(30);
@@ -82,7 +82,8 @@ impl LivenessTracker {
         matches!(response, Ok(Ok(LeaderResponse::Heard)))
     }
 
-    /// Each agent's last heartbeat. A follower returns its copy, after trying to refresh it if it is stale.
+    /// Each agent's last heartbeat. A follower returns its copy. If the copy is stale, the follower first tries to
+    /// refresh it.
     pub async fn read(&self) -> AgentLiveness {
         if self.consensus.is_leader() {
             return self.own();
@@ -124,8 +125,8 @@ impl LivenessTracker {
         self.this_term(|own| own.liveness.agents.insert(agent, heartbeat));
     }
 
-    /// Calls `f` with the current term's heartbeats. Older ones are dropped, because another leader may have received
-    /// newer ones since.
+    /// Calls `f` with the current term's heartbeats. Heartbeats from an earlier term are dropped, because another
+    /// leader may have received newer heartbeats since then.
     fn this_term<T>(&self, f: impl FnOnce(&mut TermHeartbeats) -> T) -> T {
         let term = self.consensus.term();
         let mut own = self.own.lock();

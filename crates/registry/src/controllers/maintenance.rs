@@ -17,7 +17,7 @@ use crate::{NodeContext, policy};
 const EVERY: Duration = Duration::from_millis(250);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When this leader requested each running check. A new leader requests them again.
+/// The time at which this leader requested each running check. A new leader requests the checks again.
 type Requested = BTreeMap<(MaintenanceId, TenantId), Stamp>;
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {

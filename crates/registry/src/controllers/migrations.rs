@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::{NodeContext, controllers, policy};
 
-/// The pause between rounds, unless the State changes sooner.
+/// The longest pause between rounds. A change of the State can end the pause early.
 const EVERY: Duration = Duration::from_millis(250);
 /// The minimum pause between idle rounds, so that a busy registry does not wake this loop for every command.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -88,8 +88,8 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
             round = Round::Failed;
         }
     }
-    // An order that was no longer due changes nothing. Count such a round as failed, so that the loop pauses before it
-    // plans the same order again.
+    // If the orders were no longer due when they were applied, the revision has not changed. Count such a round as
+    // failed, so that the loop pauses before it plans the same orders again.
     match context.consensus.published().state.revision > state.revision {
         true => round,
         false => Round::Failed,

@@ -3,8 +3,8 @@
 //! ```text
 //! State + heartbeats + now ──► plan ──► leadership confirmed? ──► propose
 //! ```
-//! A controller only proposes, except that `checkpoints` also writes to the store, and `sessions` asks the identity
-//! provider. In audit records, the controllers appear as the actor `pilot`.
+//! A controller only proposes commands. There are two exceptions: `checkpoints` also writes to the audit store, and
+//! `sessions` calls the identity provider. In audit records, the controllers appear as the actor `pilot`.
 
 mod alerts;
 mod backups;

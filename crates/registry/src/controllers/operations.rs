@@ -1,6 +1,7 @@
-//! Times out step attempts, and starts queued operations that are blocked only by unresponsive agents.
+//! Ends attempts of steps that have timed out, and starts queued operations that are blocked only by unresponsive
+//! agents.
 //!
-//! Agents report all other progress.
+//! In all other cases, an operation advances when an agent reports progress.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use super::rounds::Rounds;
 use crate::{NodeContext, controllers, policy};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// The timeout of a proposal. After it, the next round plans again from the current State.
+/// The timeout of a proposal. If a proposal times out, the next round plans again from the current State.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(node: NodeContext, stop: CancellationToken) {

@@ -7,8 +7,8 @@ use reeve_domain::monitoring::alert_rules::AlertEvaluation;
 use reeve_domain::stream::cdc::report::Observations;
 use reeve_domain::stream::cdc::status;
 
-/// A group has only one `StreamDown` alert. If the alert was already raised for streams that send nothing at all, its
-/// detail text is kept.
+/// Adds the tenant of each such stream to its group's `StreamDown` alert. A group has only one alert of this kind. If
+/// the alert was already raised for streams that send nothing at all, its detail text is kept.
 pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     for view in status::views(state, None) {
         if view.status(observations, now).is_partial() {

@@ -23,10 +23,10 @@ const EVERY: Duration = Duration::from_millis(100);
 /// The timeout of a proposal. It is long, because giving up early would only queue the same transition again behind the
 /// first proposal.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the response to a member's report waits for commits. The response renews a lease, so a slow disk must not
-/// delay it long.
+/// How long the leader waits for commits before it responds to a member's report. The wait is short, because the
+/// response renews a lease and must not be held up by a slow disk.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(250);
-/// The most transitions committed in a row. The next report or tick continues.
+/// The maximum number of transitions committed in a row. Any others are committed after the next report or timer tick.
 const TRANSITIONS_MAX: usize = 8;
 
 pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
@@ -55,7 +55,7 @@ pub async fn advance_replication(context: &NodeContext, group: &Name) {
         let lock = context.replication.planner(group).lock_owned().await;
         tokio::spawn(commit_all(context.clone(), group.clone(), lock)).await
     };
-    // After the timeout the commits continue, and the member learns of them with its next report.
+    // The commits continue after the timeout. The member then receives their result in the response to its next report.
     let _ = timeout(CALLER_WAIT_MAX, commit).await;
 }
 
@@ -99,8 +99,8 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
     let group = state.groups.get(name)?;
     if state.is_external(name) {
-        // Plan no handover right after an election: the agent that manages the server needs time to report to the new
-        // leader.
+        // Do not plan a handover right after an election. The agent that manages the server needs time to report to
+        // the new leader.
         let view = context.replication.view(group);
         let view = view.filter(|view| view.seen.leader_age_ms >= LEASE_EXPIRED_MS)?;
         return Some(Advance {
@@ -110,7 +110,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         });
     }
     let replication = state.replication.get(name);
-    // Only after a restore can a group that never had a standby need a transition.
+    // A group that never had a standby needs no transition, unless the registry was restored from a backup.
     if replication.is_none() && state.leaps.is_empty() {
         return None;
     }

@@ -33,14 +33,14 @@ pub struct ReplicationTracker {
 
 struct TermReports {
     term: u64,
-    /// When this node noticed that it leads. Every lease that an earlier leader granted began before this.
+    /// When this node noticed that it is the leader. Every lease that an earlier leader granted began before this time.
     since: Instant,
     members: BTreeMap<Name, LastReport>,
 }
 
 struct LastReport {
     arrived: Instant,
-    /// Since when the member has reported this role without a gap.
+    /// The start of the period in which the member has reported this role without a gap.
     role_since: Instant,
     report: Report,
     details: ReportDetails,
@@ -68,8 +68,9 @@ impl ReplicationTracker {
 
     /// Records a report. Returns `None` unless this node is the leader.
     pub fn note(&self, member: &Name, report: Report, details: ReportDetails) -> Option<Receipt> {
-        // Only the member that the State names as the group's leader renews the lease. An old primary that cannot be
-        // stopped goes on reporting, and renewing its lease would hold up its replacement.
+        // Renew the lease only for the member that is, or is becoming, the primary according to the State. An old
+        // primary that cannot be stopped keeps reporting. Renewing its lease would delay the promotion of a new
+        // primary.
         let state = &self.consensus.published().state;
         let is_leader = |group: &Group| state.replication_of(group).leader(group) == Some(member);
         let renews_lease =
@@ -80,13 +81,13 @@ impl ReplicationTracker {
         })
     }
 
-    /// The term in which this node leads, if it does.
+    /// The current term, or `None` if this node is not the leader.
     pub fn leading_term(&self) -> Option<u64> {
         self.in_this_term(|memory| memory.term)
     }
 
-    /// The leader's view of a group. Callers must read the State before they call this, so that the view includes every
-    /// lease that was granted before that State.
+    /// The leader's view of a group. A caller must read the State first and call this afterwards. The view then
+    /// includes every lease that was granted before the caller read the State.
     pub fn view(&self, group: &Group) -> Option<LeaderView> {
         let mut view = self.in_this_term(|memory| memory.view(group, Instant::now()))?;
         let state = &self.consensus.published().state;
@@ -102,7 +103,8 @@ impl ReplicationTracker {
         Some(view)
     }
 
-    /// How much WAL the standbys must keep, from the member's last report. `None` unless it reports as the primary.
+    /// How much WAL the standbys must keep, according to the last report of `primary`. `None` unless that report is
+    /// recent and has the primary role.
     pub fn needed_wal_mb(&self, primary: &Name) -> Option<u64> {
         self.in_this_term(|memory| {
             let last = memory.members.get(primary)?;
@@ -116,7 +118,7 @@ impl ReplicationTracker {
         self.admissions.lock().version(state, group)
     }
 
-    /// Asks the leader whether a member of a group with standbys may restart now.
+    /// Asks the leader whether `member` may restart now. Used for members of groups that have standbys.
     pub async fn may_restart(&self, member: &Name) -> bool {
         let request = LeaderRequest::MayRestart(member.clone());
         let response = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(&self.consensus, &request)).await;
@@ -157,7 +159,8 @@ impl ReplicationTracker {
 }
 
 impl TermReports {
-    /// Records a report. Drops it and returns false if a recent report from the member has a newer epoch.
+    /// Records a report. If a recent report from the same member has a higher epoch, drops the new report and returns
+    /// false.
     fn note(&mut self, member: &Name, report: Report, details: ReportDetails, renews_lease: bool) -> bool {
         let (last, now) = (self.members.get(member), Instant::now());
         if last.is_some_and(|last| last.is_fresh(now) && last.report.epoch > report.epoch) {

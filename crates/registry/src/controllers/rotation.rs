@@ -38,8 +38,8 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     let published = node.consensus.published();
     let state = &published.state;
     let schedule = Schedule { every_ms: settings.every_ms, at_once_max: settings.at_once };
-    // This may read every tenant, so it runs in the background and delays no call. If the thread cannot start, the next
-    // round tries again.
+    // Planning may read every tenant, so it runs on a low-priority thread, where it does not delay API calls. If the
+    // thread cannot start, the next round tries again.
     let (seen, liveness) = (published.clone(), node.liveness.own());
     let due = threads::in_background(move || {
         counted.take(&seen.state);
@@ -74,7 +74,7 @@ async fn round(node: &NodeContext, settings: Rotation, census: &mut TenantCounts
     }
 }
 
-/// Builds the rotation command. The leader generates and encrypts the new credential before it proposes.
+/// Builds the rotation command. The leader generates and encrypts the new credential before it proposes the command.
 fn order(node: &NodeContext, state: &State, id: &TenantId, grace_ms: u64) -> Option<Rotate> {
     let tenant = state.tenants.get(id)?;
     match node.authority.next_credential(id, &tenant.credential) {

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::NodeContext;
 
-/// This node's role at the start of a round. It is not confirmed by a quorum.
+/// This node's role at the start of a round. The role is not confirmed by a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeRole {
     Leader,
@@ -16,8 +16,8 @@ pub(super) enum NodeRole {
 
 /// Times one controller's rounds.
 ///
-/// Shutdown ends only the wait between rounds. A controller that may be interrupted within a round also wraps its loop in
-/// `run_until_cancelled`.
+/// Shutdown interrupts only the wait between rounds. If a controller can safely be interrupted within a round, it also
+/// wraps its loop in `run_until_cancelled`.
 pub(super) struct Rounds<'a> {
     node: &'a NodeContext,
     stop: &'a CancellationToken,
@@ -30,7 +30,7 @@ enum Timer {
 }
 
 impl<'a> Rounds<'a> {
-    /// The first round starts at once, and the others `period` apart. A slow round delays the later ones.
+    /// The first round starts at once, and later rounds start `period` apart. A slow round delays the rounds after it.
     pub(super) fn every(period: Duration, node: &'a NodeContext, stop: &'a CancellationToken) -> Self {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,4 +1,5 @@
-//! Rechecks open sessions with the identity provider. Only the leader does so, as a refresh token may work only once.
+//! Rechecks open sessions with the identity provider. Only the leader runs the checks, because a refresh token may
+//! work only once.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -51,8 +52,9 @@ async fn round(node: &NodeContext, tried: &mut HashMap<SessionId, Instant>) -> R
     {
         return Ok(());
     }
-    // Confirm leadership before using a token. A new leader must have applied the previous leader's last refresh, and a
-    // deposed leader could not store the next token.
+    // Confirm leadership before using a refresh token. A new leader must first apply the previous leader's last
+    // refresh, so that it has the current token. A deposed leader would be unable to store the new token that the
+    // provider returns.
     policy::for_controller(&node.consensus).await?;
     let published = node.consensus.published();
     let state = &published.state;
@@ -76,7 +78,7 @@ async fn check(
     remote: &ProviderSession,
 ) -> Result<()> {
     let aad = provider_session::aad(id);
-    let sealed = remote.refresh_token.as_ref().context("it has no refresh token")?;
+    let sealed = remote.refresh_token.as_ref().context("the session has no refresh token")?;
     let token = node.authority.open(sealed, &aad)?;
     let person = state.identities.people.get(&own.principal);
     let had_groups = person.is_some_and(|person| !person.groups.is_empty());
@@ -91,7 +93,7 @@ async fn check(
             sessions: vec![id.clone()],
             why: why.clone(),
             // Mark the person as refused only if this is their newest session. The provider may refuse an older session
-            // merely because it has expired there.
+            // merely because that session has expired at the provider.
             is_refused: !state.identities.sessions.iter().any(|(other, known)| {
                 other != id
                     && known.principal == own.principal
@@ -118,7 +120,8 @@ async fn check(
     Ok(account.map(drop)?)
 }
 
-/// Describes a change of the person's role or groups. Policies can name any group, so every change counts.
+/// Describes a change of the person's role or groups, or returns `None` if neither has changed. A change of groups
+/// counts even if the role stays the same, because a policy can name any group.
 fn change_of_rights(state: &State, principal: &str, account: &Account) -> Option<String> {
     let role = state.principals.get(principal).map(|known| known.role);
     let has_same_groups = state.identities.people.get(principal) == Some(&account.person);

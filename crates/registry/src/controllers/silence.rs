@@ -1,4 +1,4 @@
-//! Commits which members have stopped sending heartbeats, on the leader only.
+//! Detects members that have stopped sending heartbeats, and records them in the State. Runs on the leader only.
 
 use std::time::Duration;
 

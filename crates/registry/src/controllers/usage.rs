@@ -1,7 +1,7 @@
-//! Holds agents' usage reports and the questions queued for agents, and commits which groups are short of resources,
-//! such as disk space.
+//! Holds agents' usage reports and the questions queued for agents. Also records in the State which groups are short
+//! of resources, such as disk space.
 //!
-//! Only the leader's copy is used. Agents report again within seconds after the leader has changed.
+//! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl UsageTracker {
         read(Measurements { reports: &reports, averages: &averages, now: wall() })
     }
 
-    /// Queues a question, to be delivered with the member's next call. Dropping the receiver withdraws it.
+    /// Queues a question, to be delivered with the member's next call. Dropping the receiver withdraws the question.
     pub fn ask(&self, member: Name, mut question: ActivityQuestion) -> oneshot::Receiver<MemberActivity> {
         let (answer, receiver) = oneshot::channel();
         let id = rand::random();
@@ -68,7 +68,8 @@ impl UsageTracker {
         receiver
     }
 
-    /// Delivers a member's answers to its own questions, and returns its new questions.
+    /// Passes a member's answers to the waiting callers, and returns the questions that have not been sent to that
+    /// member yet. An answer is ignored if its question was addressed to another member.
     pub fn exchange(
         &self,
         member: &Name,

@@ -1,7 +1,7 @@
 //! Points at which a test can pause a change of keys, in order to kill the node at that moment.
 //!
-//! It needs the feature `mutants` and `REEVE_HOLD=FOLDER`. The file `at` in that folder names the point, and the node
-//! creates the file `here` when it reaches that point.
+//! Pausing requires the feature `mutants` and the environment variable `REEVE_HOLD=FOLDER`. The file `at` in that
+//! folder names the point, and the node creates the file `here` when it reaches that point.
 
 #[cfg(not(feature = "mutants"))]
 pub fn at(_moment: &str) {}

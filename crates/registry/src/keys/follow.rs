@@ -1,4 +1,4 @@
-//! Switches this node to the key ring that the State names, and reports its progress.
+//! Switches this node to the key ring that the State names, and reports the node's progress.
 //!
 //! Each step can be repeated, and a ring is on disk before anything depends on it.
 
@@ -34,7 +34,7 @@ struct Follower {
     data_dir: PathBuf,
     key_path: PathBuf,
     report: NodeReport,
-    /// The last generation that was decrypted without the file at `key_path`.
+    /// The generation of the last key ring that was decrypted without the file at `key_path`.
     opened_by_provider: u64,
 }
 
@@ -91,7 +91,8 @@ pub(super) async fn propose(node: &NodeContext, order: Order) -> anyhow::Result<
 }
 
 impl Follower {
-    /// Returns false while the node replays a log that is older than the ring on its disk.
+    /// Brings this node's keys in line with `keys`. Does nothing and returns false if a ring on disk is newer than
+    /// `keys`, which happens while the node replays its log.
     fn step(&mut self, keys: &Keys) -> bool {
         let on_disk = |name| saved::read(&self.data_dir, name).ok().flatten().map(|ring| ring.generation);
         let (active, pending) = (on_disk(ACTIVE), on_disk(PENDING));
@@ -136,8 +137,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Wipes the files of former providers. If a file with unencrypted keys remains, returns a description of it, and
-    /// otherwise an empty string.
+    /// Wipes the key files of former providers. Returns a description of a remaining file that holds unencrypted keys,
+    /// or an empty string if no such file remains.
     fn remove_key_files(&mut self, ring: &Ring) -> String {
         let former = ring.former_files.iter().map(|file| Path::new(&file.path));
         let mut left = String::new();
@@ -168,7 +169,8 @@ impl Follower {
         left
     }
 
-    /// Whether the node could start without its key file. Calls the provider until that succeeds once for this ring.
+    /// Whether the node could start without its key file. To find out, this asks the provider to decrypt the ring.
+    /// After one success, the provider is not asked again for this ring.
     fn starts_without_key_file(&mut self, ring: &Ring) -> bool {
         if self.opened_by_provider != ring.generation
             && KeyRing::load(KeyFile::default(), Some(ring.clone()), None).is_ok()

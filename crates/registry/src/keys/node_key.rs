@@ -13,7 +13,7 @@ use crate::keys::{Error, KeyProvider, KeyRing};
 
 const FILE: &str = "node.key";
 
-/// Decrypts the node's data key, or creates one in an empty folder.
+/// Decrypts the node's data key. Creates the key if the folder has no `node.key` yet.
 pub fn open_or_make(folder: &Path, cluster: &str, root: &dyn KeyProvider) -> Result<EnvelopeKey, Error> {
     let path = folder.join(FILE);
     let aad = format!("node-key/{cluster}");

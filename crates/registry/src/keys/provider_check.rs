@@ -18,9 +18,11 @@ const EVERY: Duration = Duration::from_secs(60);
 const WHILE_FAILING: Duration = Duration::from_secs(10);
 /// The delay between two nodes' checks, so that each node sees the previous node's result.
 const STAGGER: Duration = Duration::from_secs(3);
-/// While this many nodes fail the check, the others skip it: five refused logins lock a Vault AppRole.
+/// While this many nodes fail the check, the other nodes skip it. Each check may log in to Vault, and Vault locks an
+/// AppRole after five refused logins.
 const FAILING_MAX: usize = 3;
-/// The minimum time before a changed error text is reported. Texts may differ each time, and each report is audited.
+/// The minimum time before a changed error text is reported. The text may differ on every check, and each report adds
+/// a record to the audit log.
 const REWORD_AFTER: Duration = Duration::from_secs(600);
 
 pub async fn run(node: NodeContext, key_path: PathBuf, stop: CancellationToken) {
@@ -54,13 +56,14 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
         }
         let (path, checked, view) = (key_path.to_owned(), ring.clone(), published.clone());
         let result = tokio::task::spawn_blocking(move || check(&path, checked.as_deref(), &view.state)).await;
-        // Discard the result if the ring changed meanwhile: a change of provider removes the former key file.
+        // Discard the result if the ring changed during the check. A change of provider removes the former key file,
+        // so the check of the old ring may have failed for that reason alone.
         if node.authority.ring().ring() != ring {
             continue;
         }
         let error = match result {
             Ok(result) => result.err().map(|error| error_chain(&error)).unwrap_or_default(),
-            // A panic's message may quote a credential.
+            // Leave out the panic's message, because it may quote a credential.
             Err(_) => "the check crashed; see the node's log".to_owned(),
         };
         if !error.is_empty() {
@@ -74,7 +77,7 @@ async fn check_regularly(node: &NodeContext, key_path: &Path) {
             if let Err(error) =
                 follow::propose(node, Order::ReportProvider { node: node.node_id, error }).await
             {
-                debug!(error = format!("{error:#}"), "the key provider's check was not reported");
+                debug!(error = format!("{error:#}"), "the result of the key provider check was not reported");
             }
         }
     }

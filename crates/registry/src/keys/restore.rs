@@ -10,7 +10,7 @@ use super::{Error, KeyProvider, KeyRing};
 
 /// Activates and returns the newest key ring found in the backup, the key file or the agents' records.
 ///
-/// Agents' records may be from after a rotation that the backup has not seen.
+/// The agents' records may hold a newer ring than the backup, if the keys were rotated after the backup was taken.
 pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Result<Option<Arc<Ring>>, Error> {
     let recorded = records.iter().filter_map(|statement| match &statement.said {
         StatementBody::Group(hosted) => hosted.key_ring.clone(),
@@ -26,13 +26,15 @@ pub fn open_newest(ring: &KeyRing, state: &State, records: &[Statement]) -> Resu
     ring.learn(&newest)?;
     ring.activate(&newest)?;
     for older in found {
-        // An older ring's provider may be gone. If one of its keys is needed, `finish` fails and names the key.
+        // Ignore errors, because an older ring's provider may no longer exist. If a key from that ring is needed,
+        // `finish` fails and names the key.
         let _ = ring.learn(&older);
     }
     Ok(Some(newest))
 }
 
-/// Encrypts every secret with the current key, because the ring may lack keys that were retired since the backup.
+/// Re-encrypts every secret with the current key. A secret in the backup may be encrypted with a key that was retired
+/// later, and that the newest ring therefore lacks.
 pub fn finish(ring: &KeyRing, state: &mut State, newest: Option<Arc<Ring>>) -> Result<(), Error> {
     let current = ring.kid();
     let mut after = None;

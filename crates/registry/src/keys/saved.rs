@@ -1,4 +1,4 @@
-//! Loads a node's keys from the encrypted rings in its folder, which it needs before it can read its log.
+//! Loads a node's keys from the encrypted rings in its folder. The node needs these keys before it can read its log.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,15 +12,15 @@ use tracing::warn;
 use super::{Error, KeyFile, KeyRing};
 use crate::config::Config;
 
-/// The active ring. There is none until the cluster's keys are first changed.
+/// The file with the active ring. The file does not exist until the cluster's keys are first changed.
 pub const ACTIVE: &str = "keyring";
-/// The pending ring, which may become active while the node is down.
+/// The file with the pending ring. That ring may become active while the node is down.
 pub const PENDING: &str = "keyring.next";
 
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Loads the keys of a node's folder with the file at `key_path`. It may call the provider.
+/// Loads a node's keys from the rings in `data_dir` and the key file at `key_path`. This may call the provider.
 pub fn load(key_path: &Path, data_dir: &Path) -> Result<KeyRing, Error> {
     let (active, pending) = (read(data_dir, ACTIVE)?, read(data_dir, PENDING)?);
     let needs_file = |ring: &Ring| ring.provider == Provider::first_file(&ring.first);
@@ -33,7 +33,7 @@ pub fn load(key_path: &Path, data_dir: &Path) -> Result<KeyRing, Error> {
     KeyRing::load(file, active, pending)
 }
 
-/// Loads a starting node's keys, and waits for as long as their provider cannot be used.
+/// Loads a starting node's keys. Retries for as long as the key provider cannot be used.
 pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
     let mut pause = RETRY_FIRST;
     loop {

@@ -16,7 +16,7 @@ use reeve_consensus::Consensus;
 /// The components of one node.
 #[derive(Clone)]
 pub struct NodeContext {
-    /// Proposals, reads, leadership.
+    /// Proposes commands, serves reads of the State, and tracks leadership.
     pub consensus: Consensus,
     /// Delivers change events to watchers.
     pub hub: WatchHub,
@@ -31,19 +31,19 @@ pub struct NodeContext {
     pub liveness: LivenessTracker,
     /// The database statistics that agents last reported.
     pub database_stats: DatabaseStatsTracker,
-    /// What members last reported about replication.
+    /// Members' latest replication reports.
     pub replication: ReplicationTracker,
-    /// What members last reported about disks and load.
+    /// Members' latest reports on disks and load.
     pub usage: UsageTracker,
     /// The tenants, sorted and indexed for listing and search.
     pub tenant_index: crate::tenant_index::TenantIndex,
-    /// What members last reported about their integrity checks.
+    /// Members' latest reports on their integrity checks.
     pub integrity: crate::controllers::IntegrityTracker,
     /// The delivery progress of each webhook.
     pub webhooks: crate::webhooks::WebhookTracker,
-    /// The audit settings, and the audit records that wait for the store.
+    /// The audit settings, and the audit records that have yet to be written to the audit store.
     pub audit_log: crate::audit_log::AuditLog,
-    /// What primaries last reported about change streams.
+    /// Primaries' latest reports on change streams.
     pub streams: Arc<parking_lot::Mutex<reeve_domain::stream::cdc::report::Observations>>,
     /// Counts repeated refusals until they are written as one summary.
     pub refusals: crate::policy::RefusalLog,

@@ -4,12 +4,13 @@ use reeve_pki::RESERVED_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Descriptors reserved for the log, snapshots, the archive and peers, which a node cannot run without. The number
-/// includes the extra connections that a full API listener still accepts from agents and nodes.
+/// The number of descriptors reserved for the log, snapshots, the archive and peer connections. A node cannot run
+/// without these. The number includes the extra connections that a full API listener still accepts from agents and
+/// nodes.
 const KEPT: usize = 512 + RESERVED_MAX;
 
-/// Raises the open-file limit to its maximum, and returns how many API connections fit in it, up to `wanted`. The web
-/// listener gets `for_web` descriptors, but no more than a quarter of the limit.
+/// Raises the open-file limit to its maximum, and returns how many API connections fit within the limit, up to
+/// `wanted`. `for_web` descriptors are set aside for the web listener, but no more than a quarter of the limit.
 pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

@@ -47,8 +47,8 @@ use crate::watch::WatchHub;
 use crate::{api, backup, notify};
 use reeve_consensus::{Consensus, Dialer, DiskSettings, Fatal, Settings, Timing};
 
-/// Runs until a signal arrives, then transfers leadership and drains. Consensus and the peer listener run on the
-/// runtime `home`.
+/// Runs until a signal arrives, then transfers leadership and finishes the calls in progress. Consensus and the peer
+/// listener run on the runtime `home`.
 pub async fn run(config: Config, home: Handle) -> anyhow::Result<()> {
     rejoin::check(&config.data_dir)?;
     let node_id = node_id(&config)?;
@@ -130,7 +130,7 @@ fn spawn_loops(
     tasks.spawn(backup::schedule::run(node.clone(), config.backup.clone(), stop.clone()));
 }
 
-/// This node's id, from the configuration, the bootstrap file or its join.
+/// This node's id, from the configuration, the bootstrap file or the file that `join` saved.
 fn node_id(config: &Config) -> anyhow::Result<u64> {
     let joined = join::known_id(&config.data_dir)?;
     match (config.node_id, joined) {
@@ -151,7 +151,7 @@ fn node_id(config: &Config) -> anyhow::Result<u64> {
             }
             false => bail!(
                 "node_id: the configuration says {set}, but this node joined as {id} (according to {}; {} does not list \
-                 {set} as a former id); set it to 0",
+                 {set} as a former id); set node_id to 0",
                 join::id_path(&config.data_dir).display(),
                 rejoin::FORMER
             ),
@@ -343,10 +343,10 @@ async fn serve_http(
 async fn wait_for_stop() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    // Report readiness without waiting for a quorum. After a full outage, that wait would block the boot of the first
-    // machine to come back.
+    // Report readiness without waiting for a quorum. After an outage of all nodes, the first machine to restart has
+    // no quorum, and waiting would block its boot.
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        warn!(%error, "cannot tell systemd that the node is ready");
+        warn!(%error, "cannot notify systemd that the node is ready");
     }
     tokio::select! {
         _ = terminate.recv() => {}

@@ -39,7 +39,7 @@ pub enum LeaderRequest {
     Measured(Vec<DatabaseSample>),
     /// Return the latest statistics of a tenant's database.
     Vitals(TenantId),
-    /// May this member of a group with standbys restart PostgreSQL now?
+    /// Return whether this member may restart PostgreSQL now. Sent for members of groups that have standbys.
     MayRestart(Name),
 }
 
@@ -47,7 +47,7 @@ pub enum LeaderRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedCall {
-    /// The path of its RPC.
+    /// The gRPC path of the call.
     pub rpc: String,
     /// The authenticated caller, encoded by `policy::write_caller`.
     #[serde(with = "serde_bytes")]
@@ -57,7 +57,8 @@ pub struct ForwardedCall {
     /// How long the caller waits for the response.
     pub patience_ms: u64,
     pub trace_id: String,
-    /// Left out while empty, because older nodes reject unknown fields.
+    /// The reason that the caller gave for the call. The field is omitted when empty, because older nodes reject
+    /// unknown fields.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }
@@ -168,8 +169,8 @@ struct ArchiveRequest {
     from: Revision,
 }
 
-/// Handles requests from other nodes. Consensus needs this handler, and the services need consensus, so `open` adds
-/// the services later.
+/// Handles requests from other nodes. The handler is created without its `LeaderServices`, and `open` adds them later.
+/// This breaks a cycle: consensus needs the handler, and the services need consensus.
 pub struct PeerRpcHandler {
     archive: Archive,
     node: OnceLock<LeaderServices>,
@@ -382,6 +383,6 @@ mod tests {
             assert_eq!(format!("{read:?}"), format!("{one:?}"));
         }
         let names: Vec<String> = all.iter().map(gold::variant_name).collect();
-        assert_eq!(names, gold::variants::<T>(), "{name}: a variant without its golden file");
+        assert_eq!(names, gold::variants::<T>(), "{name}: a variant has no golden file");
     }
 }

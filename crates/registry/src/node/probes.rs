@@ -1,4 +1,4 @@
-//! Serves /livez, /readyz and /metrics over plain HTTP, for loopback or a pod's network.
+//! Serves /livez, /readyz and /metrics over plain HTTP. The listener is meant for loopback or a pod's network.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 /// The node, and a token that is cancelled when its shutdown begins.
 type ProbeState = (NodeContext, CancellationToken);
 
-/// Serves until `stop` is cancelled. During shutdown the node is live, but not ready.
+/// Serves until `stop` is cancelled. During shutdown, /livez succeeds and /readyz fails.
 pub async fn serve(
     listen: SocketAddr,
     node: NodeContext,
@@ -31,7 +31,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let router = Router::new()
-        // Liveness ignores the quorum, because restarting this node would not bring the others back.
+        // Liveness ignores the quorum, because restarting this node would not bring the other nodes back.
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))

@@ -18,8 +18,8 @@ use crate::config::Scrub;
 /// The delay before the archive is checked after a read has found damage. Callers retry failed reads soon, and the
 /// delay lets those retries share one check.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after an archive check fails, as on a full disk. It is short, because lookups cannot return "not found"
-/// until a check has finished.
+/// The pause after an archive check fails, for example on a full disk. The pause is short, because lookups cannot
+/// return "not found" until the first check has finished. Before that, a missing item may have been lost to damage.
 const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
 /// Scrubs regularly until `stop` is cancelled.
@@ -51,7 +51,7 @@ pub async fn run(node: NodeContext, settings: Scrub, stop: CancellationToken) {
     stop.run_until_cancelled(rounds).await;
 }
 
-/// Waits for the next round. Meanwhile, checks the archive whenever a read finds damage in it.
+/// Waits for the next round. While it waits, it checks the archive whenever a read finds damage there.
 async fn wait(node: &NodeContext, every: Duration, bytes_per_second: u64) {
     let again = async {
         loop {

@@ -34,16 +34,17 @@ use crate::{NodeContext, policy};
 
 /// The interval between checks for undelivered alerts.
 const EVERY: Duration = Duration::from_secs(1);
-/// The pause doubles after each failure, up to this.
+/// The pause between rounds doubles after each failure, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The longest pause that `Retry-After` can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// The maximum size of the bearer token.
 const TOKEN_BYTES_MAX: u64 = 8 << 10;
-/// The timeout of a proposal. The next round proposes again.
+/// The timeout of a proposal. After a timeout, the next round proposes again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After this many rejections of its content, a notification is skipped, so that it does not block later ones.
+/// A notification is skipped once the webhook has rejected its content this many times. Otherwise it would block later
+/// notifications.
 const REFUSALS_MAX: u32 = 10;
 
 /// Why a delivery failed.
@@ -108,7 +109,7 @@ fn pause(failed: u32) -> Duration {
     EVERY.saturating_mul(doubled.max(1)).min(PAUSE_MAX)
 }
 
-/// Delivers the alerts that changed state at the earliest undelivered revision. Returns their number.
+/// Delivers the alerts that changed state at the earliest undelivered revision. Returns the number of those alerts.
 async fn round(
     node: &NodeContext,
     settings: &Alerts,
@@ -120,7 +121,7 @@ async fn round(
     }
     let permit = policy::for_controller(&node.consensus).await;
     let permit = permit.map_err(|error| DeliveryError::NoLeader(error.to_string()))?;
-    // Read the State again after the confirmation: it now includes every delivery that earlier leaders committed.
+    // Read the State again, because after the confirmation it includes every delivery that earlier leaders committed.
     let published = node.consensus.published();
     let state = &published.state;
     let Some((through, next)) = next(state) else {
@@ -149,7 +150,8 @@ async fn round(
     Ok(next.len())
 }
 
-/// The progress of one revision's notifications. They are committed as delivered only when all are settled.
+/// The progress of one revision's notifications. The revision is committed as delivered only when each notification
+/// has been accepted or skipped.
 #[derive(Debug, Default)]
 struct DeliveryProgress {
     turned: Revision,
@@ -172,8 +174,8 @@ impl DeliveryProgress {
         self.taken.insert(alert.id.clone());
     }
 
-    /// Counts a rejection, and returns whether to skip the notification. Only rejections of its content count, because
-    /// other errors may clear with time, or with a corrected URL or token.
+    /// Counts a rejection, and returns whether to skip the notification. A rejection counts only if it is about the
+    /// notification's content. Other errors may go away with time, or once the URL or the token is corrected.
     fn was_refused(&mut self, alert: &Alert, status: StatusCode) -> bool {
         let by_what_it_says =
             [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
@@ -186,9 +188,9 @@ impl DeliveryProgress {
 
 /// The earliest revision with undelivered alerts, and those alerts.
 ///
-/// If no delivery was ever recorded, returns the revision before that one, and no alerts. The caller commits that
+/// If no delivery was ever recorded, returns the preceding revision and no alerts instead. The caller commits that
 /// revision as delivered, which turns on delivery tracking in the State. Tracking must be on before the first alert is
-/// sent, or the State could drop that alert's resolution unsent.
+/// sent. Without tracking, only open alerts count as undelivered, so the alert's resolution might never be sent.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     let pending = alert::undelivered(state);
     let first = pending.first()?.turned;

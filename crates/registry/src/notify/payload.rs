@@ -45,7 +45,8 @@ struct PayloadAlert {
     fingerprint: String,
 }
 
-/// The notification for one alert. Its group key includes every label, so that resolving it resolves no other alert.
+/// Builds the notification for one alert. The group key includes every label, so each alert forms a group of its own.
+/// The receiver therefore does not resolve other alerts when this alert resolves.
 pub(super) fn body(state: &State, alert: &Alert, settings: &Alerts) -> Bytes {
     let kind = alert.kind.name();
     let labels = LabelMap::from([

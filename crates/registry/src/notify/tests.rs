@@ -1,4 +1,4 @@
-//! What a webhook receives, and when a notification counts as delivered.
+//! Tests the requests that a webhook receives, and when a notification counts as delivered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +123,7 @@ fn state_changes_are_delivered_in_order_including_resolutions() {
 }
 
 #[test]
-fn only_repeated_rejections_of_the_content_skip_a_notification() {
+fn a_notification_is_skipped_only_after_its_content_is_rejected_repeatedly() {
     let mut state = with(0);
     report(&mut state, vec![raised(0), raised(1), raised(2)], Vec::new());
     let [first, second, third] = [0, 1, 2].map(|serial| &state.alerts[&raised(serial).id()]);
@@ -148,7 +148,8 @@ fn only_repeated_rejections_of_the_content_skip_a_notification() {
     assert!(!unwanted.is_settled(&again) && !unwanted.was_refused(&again, bad));
 }
 
-/// A webhook that responds to the first requests with these statuses, then hangs. It records each request's head.
+/// Starts a webhook that responds to the first requests with these statuses, and never responds to later requests. It
+/// records each request's method, URI and headers.
 async fn webhook(statuses: &'static [StatusCode]) -> (Alerts, Arc<Mutex<Vec<Parts>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let settings = Alerts {
@@ -225,7 +226,7 @@ async fn nothing_is_sent_to_a_server_with_an_untrusted_certificate() {
     assert!(failure.contains("not trusted"), "{failure}");
     assert_eq!(server.requests(), Vec::<String>::new(), "the server got no request");
     let trusting = Alerts { ca_file: server.ca_file(), ..settings };
-    // With its CA trusted, the request arrives. The server is an S3 mock, so it rejects the request.
+    // Once the server's CA is trusted, the request arrives. The server is an S3 mock, so it rejects the request.
     let failure = post(&trusting, Bytes::new()).await.unwrap_err();
     assert!(matches!(failure, DeliveryError::Refused(_)), "{failure}");
 }

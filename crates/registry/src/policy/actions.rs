@@ -1,7 +1,7 @@
-//! Maps each RPC to the permission that roles need, and to its policy action. Each action has a name, belongs to action
-//! groups, and has a description for approvers.
+//! Maps each RPC to its policy action, and to the permission that the caller's role needs. Each action has a name,
+//! belongs to action groups, and has a description for approvers.
 //!
-//! The match is exhaustive, so a new RPC fails the build here.
+//! The match in `row` is exhaustive, so the build fails until a new RPC is added there.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -11,8 +11,9 @@ use reeve_proto::Rpc;
 
 const READ: &str = "read";
 const CHANGE: &str = "change";
-/// The actions that can lose a tenant's data or backups. A call that does so only with some arguments is not in this
-/// group. With those arguments, the call is also checked as a second action, and that action is in this group.
+/// The actions that can destroy a tenant's data or backups. Some calls are destructive only with certain arguments.
+/// Such a call's own action is not in this group. When the call has those arguments, it is also checked as a second
+/// action, which is in this group.
 const DESTROY: &str = "destroy";
 /// The actions that give the caller a tenant's data.
 pub(super) const DATA: &str = "data";
@@ -27,7 +28,7 @@ pub(super) struct Row {
     pub permission: Action,
     pub name: &'static str,
     pub groups: &'static [&'static str],
-    /// The description shown to an approver. `{}` stands for the tenants.
+    /// The description shown to an approver. `{}` is a placeholder for the tenants.
     words: Option<&'static str>,
 }
 
@@ -57,7 +58,8 @@ pub fn in_words(name: &str, target: &str) -> String {
     }
 }
 
-/// Whether an action is a change that a user requested. The others are reads, or programs' reports about themselves.
+/// Whether an action is a change that a user requested. All other actions are reads, or reports that programs make
+/// about themselves.
 pub fn is_change(action: Action) -> bool {
     match action {
         Action::CreateTenant
@@ -103,12 +105,12 @@ impl Row {
     }
 }
 
-/// A change that neither loses nor hands out data. Each kind of change has a name of its own.
+/// A change that neither destroys nor discloses data. Each kind of change has its own action name.
 fn change(permission: Action, name: &'static str, words: &'static str) -> Row {
     Row::new(permission, name, &[CHANGE], words)
 }
 
-/// Reads and programs' reports are named after their permission.
+/// A read, or a program's report about itself. Such an action is named after its permission.
 fn plain(permission: Action) -> Row {
     Row { permission, name: permission.as_str(), groups: &[READ], words: None }
 }
@@ -136,8 +138,9 @@ fn row(rpc: Rpc) -> Row {
             change(ChangeTenant, "credential.rotate", "rotate the password of {}"),
 
         Rpc::CdcGetStream | Rpc::CdcListStreams => plain(ReadTenant),
-        // A stream discloses every row, as an export does, and an edit can redirect or unmask it. The other calls
-        // only affect a sink that was already allowed.
+        // Creating a stream discloses every row, as an export does. Editing a stream can send it to another sink or
+        // remove its masking. Both calls therefore need the export permission. The other stream calls only affect a
+        // sink that was already allowed.
         Rpc::CdcCreateStream =>
             Row::new(ExportTenant, "cdc.create", &[CHANGE, DATA], "stream every change of {} to a sink"),
         Rpc::CdcUpdateStream =>
@@ -177,7 +180,7 @@ fn row(rpc: Rpc) -> Row {
         Rpc::GroupRestartGroup => change(ChangeGroup, "group.restart", "restart the group of {}"),
         Rpc::GroupManageReplication =>
             change(ChangeGroup, "group.set_replication", "change the replication of {}"),
-        // A longer limit extends certificate lifetimes and delays revocations, so it needs the cluster's permission.
+        // A longer limit extends certificate lifetimes and delays revocations, so this call needs `ChangeCluster`.
         Rpc::GroupSetOfflineLimit =>
             change(ChangeCluster, "group.set_offline_limit", "change how long the group of {} may work offline"),
 
@@ -314,7 +317,8 @@ fn row(rpc: Rpc) -> Row {
         Rpc::MigrationCheckDrift => change(ChangeTenant, "schema.check_drift", "check {} for schema drift"),
         Rpc::MigrationStartRollout => change(ChangeTenant, "rollout.start", "start a rollout to {}"),
         Rpc::MigrationManageRollout => change(ChangeTenant, "rollout.pause", "pause a rollout to {}"),
-        // These calls run a program of the caller's choice, which can read every row, as an export does.
+        // These calls run a program of the caller's choice. The program can read every row, so the calls need the
+        // export permission.
         Rpc::MigrationBuildTemplate =>
             Row::new(ExportTenant, "rollout.build_template", &[CHANGE, DATA], "build a schema template with a command of their own"),
         Rpc::MigrationExecRollout =>
@@ -349,7 +353,7 @@ fn row(rpc: Rpc) -> Row {
 
         Rpc::AuditTailRecords | Rpc::AuditListShards | Rpc::AuditListAuditEvents => plain(ReadAudit),
 
-        // It measures the fixed overhead of Resolve, so it is authorized in the same way.
+        // This call measures the fixed overhead of `Resolve`, so it is authorized like `Resolve`.
         Rpc::BenchEmpty => plain(ResolveTenant),
 
         Rpc::AgentSession
@@ -371,8 +375,8 @@ fn row(rpc: Rpc) -> Row {
     }
 }
 
-/// Additional actions for calls that make several kinds of change. Which of them applies depends on the command that
-/// the call proposes.
+/// Additional actions for calls that can make several kinds of change. The command that the call proposes determines
+/// which action applies.
 #[rustfmt::skip]
 pub(super) fn variants() -> Vec<Row> {
     use Action::*;

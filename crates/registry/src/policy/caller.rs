@@ -1,4 +1,4 @@
-//! The caller's identity, as its connection authenticated it.
+//! The authenticated identity of a caller.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ pub struct Caller {
     spiffe: Option<SpiffeId>,
     /// The caller's principal id in the State. Empty if the caller has no identity.
     id: Arc<str>,
-    /// SHA-256 of the certificate that it presented.
+    /// SHA-256 of the certificate that the caller presented.
     pub certificate: Option<Hash>,
     /// When the certificate was issued. Unknown for a caller that another node authenticated.
     issued: Option<Stamp>,
     pub address: SocketAddr,
-    /// Set at admission for a caller with an API token or a session.
+    /// The admission middleware sets this for a caller with an API token or a session.
     pub(super) sign_in: Option<Arc<SignIn>>,
 }
 
@@ -69,18 +69,19 @@ impl Caller {
         self.sign_in.as_ref()?.at
     }
 
-    /// The hash of the API token or the cookie that it presented.
+    /// The hash of the API token or the cookie that the caller presented.
     pub fn secret_hash(&self) -> Option<Hash> {
         self.sign_in.as_ref()?.secret_hash
     }
 
-    /// Whether it has an API token or a session, as opposed to an enrolled certificate.
+    /// Whether the caller has an API token or a session, as opposed to an enrolled certificate.
     pub fn is_temporary(&self) -> bool {
         let kind = self.spiffe.as_ref().map(SpiffeId::kind);
         self.sign_in.is_some() || matches!(kind, Some(Kind::Sso(_) | Kind::Token(_)))
     }
 
-    /// Whether its certificate was issued before `then`. Certificate times are in whole seconds.
+    /// Whether the caller's certificate was issued before `then`. Certificate times are in whole seconds, so the
+    /// comparison allows a margin of one second.
     pub(super) fn is_from_before(&self, then: Stamp) -> bool {
         self.issued.is_some_and(|issued| issued.plus_millis(1_000) < then)
     }

@@ -10,7 +10,8 @@ use reeve_proto::Rpc;
 use crate::controllers;
 use crate::policy::{Caller, Denied};
 
-/// Refuses a caller whose API token or session has expired or was ended. Admission checks the idle limit.
+/// Refuses a caller whose API token or session has expired or was ended. A session's idle timeout is checked
+/// separately, by the authentication middleware.
 pub fn check_credential(state: &State, caller: &Caller) -> Result<(), Denied> {
     if !caller.is_temporary() {
         return Ok(());
@@ -23,7 +24,8 @@ pub fn check_credential(state: &State, caller: &Caller) -> Result<(), Denied> {
     is_valid.then_some(()).ok_or(Denied::SignInRequired)
 }
 
-/// Keeps a stolen token or session from becoming permanent access. Returns why the caller may not propose the command.
+/// Prevents a stolen token or session from being used to gain permanent access. The error explains why the caller may
+/// not propose the command.
 pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'static str> {
     let kind = caller.spiffe().map(SpiffeId::kind);
     let refusal = match command {
@@ -55,7 +57,7 @@ pub fn check_escalation(caller: &Caller, command: &Command) -> Result<(), &'stat
     Err(refusal)
 }
 
-/// Returns why the holder of a token or a session may not make this call.
+/// Checks whether the holder of a token or a session may make this call. The error explains a refusal.
 pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
     // Control of the key provider or the recovery key would let the caller decrypt a snapshot, and so obtain the CA's
     // key.
@@ -77,7 +79,8 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     let action = super::action(rpc);
     let is_allowed = match action {
         Action::KnowSelf | Action::ResolveTenant | Action::ReadCredential => true,
-        // The permit for a scoped change names the tenant, and checks it against the scope.
+        // A scoped change can be allowed here, because its tenant is checked against the scope when the permit is
+        // issued.
         _ if super::is_change(action) => action.is_scoped(),
         _ => matches!(
             rpc,
@@ -95,8 +98,7 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
                 | Rpc::UsageGetLoadHistory
         ),
     };
-    let why =
-        "this API token is limited to some tenants, and this call is not; use a token without that limit";
+    let why = "this API token is limited to some tenants, but this call can reach beyond them; use a token without that limit";
     is_allowed.then_some(()).ok_or(why)
 }
 

@@ -1,6 +1,7 @@
-//! Finds the statements that drop data, called losses, in the pushed files that a migration or a rollout would run.
+//! Finds statements that drop data in the pushed files that a migration or a rollout would run. Such a statement is
+//! called a loss.
 //!
-//! The registry parses the files itself, because it could not trust a flag that the pushing client sets.
+//! The registry parses the files itself, because it cannot trust the client that pushes them to flag the losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use reeve_schema::{Kind, callbacks, chunks};
 /// it checks a proposal.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const CACHED_MAX: usize = 50_000;
-/// The most objects listed for one file. `OBJECT_CHARS_MAX` limits the length of each name.
+/// The maximum number of dropped objects listed for one file. `OBJECT_CHARS_MAX` limits the length of each name.
 const OBJECTS_MAX: usize = 10;
 const OBJECT_CHARS_MAX: usize = 160;
 
@@ -32,7 +33,7 @@ type Rules<'a> = (&'a str, Option<&'a Options>);
 /// One line for each file, such as `3_tidy.sql:2: DROP TABLE [table note]`.
 pub type Losses = BTreeSet<String>;
 
-/// Identifies a channel's migrations, with their down scripts, and the rules by which they are read.
+/// A hash of a channel's migrations, their down scripts, and the rules by which the files are parsed.
 pub(super) fn fingerprint(channel: &Channel) -> Hash {
     digest::of(&(&channel.layout, channel.options(), &channel.versions, &channel.repeatables))
 }
@@ -47,7 +48,8 @@ pub(super) fn of_tenant(state: &State, tenant: &Tenant, target: u32) -> Losses {
     of_channel(state, channel, lacking, versions::lacks_repeatables(state, tenant))
 }
 
-/// The losses in the files that a rollout runs forward. Repeatable files count while any tenant has not run them.
+/// The losses in the files that a rollout runs to migrate its tenants forward. Repeatable files are included as long
+/// as at least one tenant has yet to run them.
 pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     let Some(channel) = state.schemas.get(&rollout.channel).filter(|_| rollout.jobs.is_none()) else {
         return Losses::new();
@@ -58,8 +60,8 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
     of_channel(state, channel, from + 1..=rollout.to, repeats)
 }
 
-/// The losses in the files that a push changes. Only files that an open rollout or migration would run count, because
-/// no further call is checked before they run.
+/// The losses in the files that a push changes. A file is included only if an open rollout or migration would run it.
+/// Such a file would run without another call, so the push is the last chance to check the policies.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
@@ -83,7 +85,8 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     )
 }
 
-/// The losses in these versions and in the callbacks, which always run. With `repeats`, also in the repeatable files.
+/// The losses in these versions and in the callbacks, which always run. If `repeats` is set, the repeatable files are
+/// included too.
 pub(super) fn of_channel(
     state: &State,
     channel: &Channel,
@@ -118,7 +121,7 @@ fn of_file(state: &State, rules: Rules<'_>, kind: Kind, migration: &Migration) -
         .chunks
         .iter()
         .map(|hash| Some(state.schema_chunks.get(hash)?.chunk.bytes()).filter(|bytes| !bytes.is_empty()));
-    // Chunks are missing or empty only in a push's dry run. A real push is refused without them.
+    // Chunks can be missing or empty only in the dry run of a push. A real push is refused if a chunk is missing.
     let stored = stored.collect::<Option<_>>()?;
     let found = match parse(rules, kind, migration, stored) {
         Some(parsed) => parsed

@@ -1,6 +1,7 @@
-//! Resolves a command's `Effect` against State: which actions it amounts to, on which tenants.
+//! Uses the State to turn a command's `Effect` into the actions and tenants that the policies must be checked for.
 //!
-//! A bulk command is checked for each tenant that it touches, and also as the single-tenant action that it amounts to.
+//! A bulk command is checked for each tenant that it touches. It is also checked as the equivalent single-tenant
+//! action. For example, a drain is also checked as `tenant.move`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,16 +20,16 @@ use reeve_proto::Rpc;
 use super::actions::{self, DROP_DATA, MIGRATE_BACK, SHORTEN_WINDOW, policy_action};
 use super::data_loss::{self, Losses};
 
-/// What must be allowed before a command is proposed.
+/// The actions and resources that the policies must allow before a command is proposed.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     /// The command's own action.
     pub action: &'static str,
-    /// Other actions that it amounts to, on the same resources.
+    /// Other actions that the command implies, on the same resources.
     pub implied: Vec<&'static str>,
-    /// The existing tenants that it touches.
+    /// The existing tenants that the command touches.
     pub tenants: Vec<TenantId>,
-    /// Whether the response names those tenants, so that the caller must be able to see them.
+    /// Whether the response names those tenants. If so, the caller must be allowed to see them.
     pub shows_tenants: bool,
     /// Further resources, each with its action.
     pub others: Vec<(&'static str, Resource)>,
@@ -42,7 +43,7 @@ pub(super) struct Effects {
     pub channel: Option<Name>,
 }
 
-/// `tenant` is the one that the caller's permit names.
+/// Computes the effects of a command. `tenant` is the tenant that the caller's permit names.
 pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&TenantId>) -> Effects {
     let description = command.describe();
     let mut effects = Effects {
@@ -60,7 +61,7 @@ pub(super) fn of(state: &State, rpc: Rpc, command: &Command, tenant: Option<&Ten
 }
 
 impl Effects {
-    /// The destructive actions that the command amounts to, in addition to its own action.
+    /// The destructive actions that the command implies, in addition to its own action.
     pub fn destructive(&self) -> BTreeSet<&'static str> {
         let others = self.others.iter().map(|(action, _)| action);
         let mut all: BTreeSet<&str> = self.implied.iter().chain(others).copied().collect();
@@ -215,7 +216,8 @@ impl Effects {
         }
     }
 
-    /// Creating a service's credential amounts to reading the passwords in its scope.
+    /// A service can read the passwords of all tenants in its scope. Creating a credential for a service is therefore
+    /// also checked as reading those passwords.
     fn credential(&mut self, state: &State, role: Role, scope: &BTreeSet<TenantId>) {
         if role == Role::Service {
             let is_in_scope = |id: &&TenantId| scope.is_empty() || scope.contains(*id);
@@ -292,7 +294,8 @@ impl Effects {
             Plan::Recover(recovery) => ("tenant.recover", Some(&recovery.to)),
         };
         self.group(state, &order.group);
-        // A recovery may restore the whole server, whichever tenants it names.
+        // A recovery may restore the whole server even if it names only some tenants, so it is checked for all of the
+        // group's tenants.
         if !order.tenants.is_empty() && !matches!(order.plan, Plan::Recover(_)) {
             self.tenants = order.tenants.clone();
         }
@@ -331,7 +334,8 @@ impl Effects {
         self.losses = losses;
     }
 
-    /// Counts a file's losses only for tenants that have not run it. Pinned tenants count, since a pin can be lifted.
+    /// Counts a file's losses only for tenants that have not run the file. Pinned tenants are included, because a pin
+    /// can be lifted.
     fn migrate_forward(&mut self, state: &State, target: u32) {
         let mut known = BTreeMap::new();
         for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {
@@ -348,7 +352,8 @@ impl Effects {
         self.losses = known.into_values().flatten().collect();
     }
 
-    /// Includes the open rollout's tenants, because `rollout exec` may resume that rollout instead of starting one.
+    /// Adds the selected tenants, and also the tenants of the channel's open rollout. `rollout exec` may resume the
+    /// open rollout instead of starting a new one.
     fn start_rollout(&mut self, state: &State, order: &rollout::Start) {
         let mut tenants: BTreeSet<TenantId> = selected(state, &order.channel, &order.selection).collect();
         let open = rollout::open(state, &order.channel);
@@ -374,7 +379,8 @@ fn selected<'a>(
     tenants.filter(move |tenant| selection.holds(state, tenant)).map(|tenant| tenant.id.clone())
 }
 
-/// The tenants, including deleted ones, whose backups or WAL a store may hold, as originals or as copies.
+/// The tenants that may have backups or WAL in this store, either as originals or as copies. Deleted tenants are
+/// included.
 fn stored_with(state: &State, store: &Name) -> BTreeSet<TenantId> {
     let holds = |name: &Name| {
         name == store || backup::store::copy::copy_of(state, name).is_some_and(|copy| copy.name == *store)

@@ -1,4 +1,4 @@
-//! Evaluates the policies for a command. The node that receives the call does so, and the leader does so again.
+//! Evaluates the policies for a command, first on the node that receives the call, and then again on the leader.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,23 +21,24 @@ use super::data_loss::{self, Losses};
 use super::effects::{self, Effects};
 use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
 
-/// The most distinct combinations of tenant attributes in one approval.
+/// The maximum number of distinct combinations of tenant attributes in one approval.
 const RESOURCES_MAX: usize = 200;
-/// The most files that a request's summary names.
+/// The maximum number of files listed in the summary of an approval request.
 const LOSSES_MAX: usize = 10;
-/// Used as the policy's name when the caller's role may only request access. No stored policy can have this name.
+/// The policy name shown when the approval is required by the caller's role and not by a policy. Such a role may only
+/// request access. No stored policy can have this name.
 pub const ACCESS_REQUEST: &str = "(access request)";
 
-/// The call that a proposal comes from, for the leader's check.
+/// Describes the call that a proposal comes from. The leader needs this to evaluate the policies again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CheckedCall {
     pub rpc: String,
-    /// The hash of the request's fields, if it uses an approval.
+    /// The hash of the request's fields, if the call uses an approval.
     pub fields: Option<Hash>,
 }
 
-/// Why a command needs a second person.
+/// Describes why a command needs a second person's approval.
 #[derive(Debug)]
 pub struct Need {
     pub policy: Arc<str>,
@@ -48,24 +49,24 @@ pub struct Need {
     /// Whether one of the slugs is hidden from the requester.
     has_hidden: bool,
     resources: HashMap<ResourceKey, Resource>,
-    /// The destructive actions that the call amounts to, in addition to its own.
+    /// The destructive actions that the call implies, in addition to its own action.
     destructive: BTreeSet<&'static str>,
     losses: Losses,
-    /// Identifies the migrations of the channel whose files the call runs.
+    /// If the call runs a channel's files, the hash of that channel's migrations.
     files: Option<Hash>,
-    /// Such as `remove the label env=prod`.
+    /// A description of each label change, such as `remove the label env=prod`.
     label_changes: BTreeSet<String>,
     /// Whether a policy rule would no longer apply to the tenant after the change. The approval is then for exactly
     /// these label changes.
     lifts_rule: bool,
-    /// When the requester got its name. Set if another identity may have had that name before, so that the requester
-    /// cannot use that identity's approvals.
+    /// The time at which the requester got its name. It is set if another identity may have had the same name before.
+    /// The time is part of the approval's hash, so the requester cannot use the earlier identity's approvals.
     requester_since: Option<Stamp>,
 }
 
 impl Need {
-    /// The hash that an approval is bound to: the request's fields, and the tenants, migration files and data losses
-    /// that those fields select in the current State.
+    /// The hash that an approval is bound to. It covers the request's fields, and also the tenants, migration files
+    /// and data losses that those fields select in the current State.
     pub fn content(&self, fields: &Hash) -> Hash {
         let content = digest::of(&(fields, self.action, &self.tenants, &self.slugs));
         let content = self.files.map_or(content, |files| digest::of(&(content, files)));
@@ -160,7 +161,7 @@ impl Permit {
             && principal.is_some_and(|known| rules::governs(state, known))
     }
 
-    /// Evaluates the policies of this State for a command, and binds the permit to their revision.
+    /// Evaluates the policies in `state` for a command, and records the revision of the policies in the permit.
     pub fn check_policies(
         &mut self,
         state: &State,
@@ -200,7 +201,7 @@ impl Permit {
     }
 }
 
-/// The leader's check of a command. `tenant` is the one that the command names.
+/// Evaluates the policies for a command again, on the leader. `tenant` is the tenant that the command names.
 pub(super) fn check_again(
     state: &State,
     entry: &Entry,
@@ -216,8 +217,9 @@ pub(super) fn check_again(
     if entry.policy_rev != state.policy_rev {
         return Err(Refusal::PolicyChanged);
     }
-    let unchecked =
-        || Refusal::Forbidden("the policies were not evaluated for this call; report it".to_owned());
+    let unchecked = || {
+        Refusal::Forbidden("the policies were not evaluated for this call; report this as a bug".to_owned())
+    };
     let call = call.ok_or_else(unchecked)?;
     let rpc = Rpc::from_path(&call.rpc).filter(|rpc| !rules::is_exempt(policy_action(*rpc)));
     let need = evaluate(state, caller, rpc.ok_or_else(unchecked)?, &entry.command, tenant);
@@ -310,7 +312,7 @@ struct Tally<'a> {
     scope: &'a Scope,
     effects: &'a Effects,
     permission: Action,
-    /// The action that the caller must be allowed on a tenant in order to see it.
+    /// The caller sees a tenant only if the policies allow this action on that tenant.
     seeing: &'static str,
     need: Option<Need>,
     lifts_rule: bool,
@@ -345,8 +347,9 @@ impl Tally<'_> {
         Ok(())
     }
 
-    /// Checks a change of a tenant's attributes after which a rule would no longer apply. If the rule forbids an
-    /// action, the change is forbidden too. If the rule requires approval, so does the change.
+    /// Keeps a caller from escaping a rule by changing a tenant's attributes so that the rule no longer applies. If
+    /// the rule forbids an action, the change is forbidden too. If the rule requires approval, the change requires
+    /// approval too.
     fn check_escape(
         &mut self,
         before: &Resource,
@@ -357,7 +360,7 @@ impl Tally<'_> {
         if scope.key(before) == scope.key(after) {
             return Ok(());
         }
-        // A rule against creating such a tenant does not protect an existing one.
+        // Skip the actions that create a tenant. A rule on those actions does not protect a tenant that already exists.
         let protects = |name: &str| name != "tenant.create" && name != "tenant.import";
         for action in
             rules::actions().iter().filter(|action| protects(action.name) && matters(&action.groups))
@@ -369,7 +372,7 @@ impl Tally<'_> {
             if let Verdict::Forbidden(policy) = verdict {
                 let message = format!(
                     "policy {policy} forbids you {} on this tenant, and the change would get around that; \
-                     ask a person whom the policy allows to do it",
+                     ask a person who is not restricted by the policy to make the change",
                     action.name
                 );
                 return Err(Denied::Policy { policy, message });

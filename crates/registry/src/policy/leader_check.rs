@@ -1,7 +1,7 @@
 //! Authorizes every proposal again on the leader, with the same policy and the leader's own State.
 //!
-//! The leader trusts the other node for the caller's identity, since that node verified the certificate. It derives the
-//! action from the command itself, so that no proposal can be labelled as a harmless one.
+//! The leader accepts the caller's identity from the forwarding node, because that node verified the certificate. But
+//! the leader derives the action from the command itself, so that a proposal cannot claim to be a harmless action.
 
 use std::net::SocketAddr;
 
@@ -20,7 +20,7 @@ use reeve_consensus::{ForwardedProposal, Unavailable};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderCheck;
 
-/// The verified caller, on its way to the leader.
+/// The verified caller, in the form that is sent to the leader.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ForwardedCaller {
@@ -33,8 +33,8 @@ struct ForwardedCaller {
     /// Omitted for a caller with an enrolled certificate, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
-    /// Omitted unless policies apply. Older nodes reject unknown fields, but policies apply only once every node knows
-    /// this field.
+    /// Omitted unless policies apply. Older nodes would reject this field as unknown, but they never receive it,
+    /// because policies apply only after every node has been upgraded to support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     call: Option<CheckedCall>,
 }
@@ -191,7 +191,7 @@ fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
     decision.map(drop).map_err(|denied| match denied {
         Denied::NoIdentity | Denied::Unknown(_) => Refusal::Unauthenticated(id.to_owned()),
         Denied::SignInRequired => Refusal::PrincipalRevoked(id.to_owned()),
-        // The receiving node authorized it a moment ago, so the rights have changed since.
+        // The receiving node authorized this call a moment ago, so the caller's rights must have changed since then.
         Denied::Revoked(_) | Denied::WrongRole { .. } => Refusal::PrincipalRevoked(id.to_owned()),
         Denied::OutOfScope => Refusal::TenantNotFound("of this id".to_owned()),
         Denied::Policy { message, .. } => Refusal::Forbidden(message),
@@ -200,7 +200,7 @@ fn decided(id: &str, decision: Result<Permit, Denied>) -> Result<(), Refusal> {
 
 fn unpack(id: &str, proposal: &ForwardedProposal) -> Result<ForwardedCaller, Refusal> {
     let seen: Option<ForwardedCaller> = rmp_serde::from_slice(&proposal.caller).ok();
-    // The recorded actor must be the one whose certificate was verified.
+    // The actor in the log entry must be the caller whose certificate was verified.
     let own = seen.filter(|seen| {
         seen.spiffe.as_deref() == Some(id) && seen.certificate == proposal.entry.seed.certificate
     });

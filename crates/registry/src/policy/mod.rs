@@ -1,4 +1,4 @@
-//! Authorization: decides who may do what. Every proposal passes through it.
+//! Authorization: decides whether a caller may perform an action. Every proposal passes through this module.
 //!
 //! ```text
 //! rpc ─► action ─► RoleGrant (caller, role)   ─► Permit (which tenant) ─► Cedar policies ─► propose ─► consensus

@@ -5,7 +5,7 @@ use reeve_domain::access::role::Role;
 
 use super::{RoleGrant, rules};
 
-/// The most characters by which a suggested name may differ.
+/// The maximum number of characters by which a suggested name may differ from the name in the policy.
 const DIFFERENCE_MAX: usize = 2;
 
 /// The type and the id of each entity that a rule can match. Tenants that are hidden from the caller are left out.
@@ -46,8 +46,8 @@ pub fn warning(known: &[(&str, String)], kind: &str, id: &str) -> Option<String>
     Some(format!("{kind}::{id:?} matches nothing that exists now; {advice}"))
 }
 
-/// The distance between two names, or `None` if they differ by more than a typo. It is 0 between `sam` and
-/// `sso/sam-3f9a1c2e` or `token/sam`.
+/// The distance between two names, or `None` if they differ by more than a typo. A short name has distance 0 from its
+/// full forms. For example, `sam` matches both `sso/sam-3f9a1c2e` and `token/sam`.
 fn distance(written: &str, name: &str) -> Option<usize> {
     let bare = name.split_once('/').map_or(name, |(_, bare)| bare);
     let stem = name.strip_prefix("sso/").and_then(|rest| rest.rsplit_once('-'));
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_name_gets_its_nearest_match() {
+    fn the_warning_for_an_unknown_name_suggests_the_nearest_match() {
         let known = [
             ("Person", "sso/sam-3f9a1c2e"),
             ("Person", "token/ci"),

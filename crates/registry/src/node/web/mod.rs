@@ -37,7 +37,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The size of a connection's buffer in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Starts the listener, if one is configured. `grpc` is the router of the API port, admission included.
+/// Starts the listener, if one is configured. `grpc` is the router of the API port, including its admission middleware.
 pub(super) async fn serve(
     config: &Config,
     grpc: Router,
@@ -135,7 +135,7 @@ impl Server {
         self.serve_requests(stream, address).await
     }
 
-    /// At shutdown, the request in progress is answered first.
+    /// Serves one connection. At shutdown, answers the request in progress before it closes the connection.
     async fn serve_requests<S>(&self, stream: S, address: SocketAddr) -> anyhow::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

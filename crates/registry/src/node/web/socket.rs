@@ -1,4 +1,5 @@
-//! A TCP connection that gives up on a client that does not read, and that closes without losing the last response.
+//! A wrapper around a TCP connection. A write times out if the client stops reading, and closing the connection does
+//! not lose the last response.
 
 use std::io;
 use std::pin::Pin;
@@ -9,14 +10,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A closing connection discards input until none has arrived for this long, but at most for `LINGER_MAX`.
+/// A closing connection discards input until the client has sent nothing for this long, or until `LINGER_MAX` has
+/// passed.
 const LINGER_QUIET: Duration = Duration::from_millis(250);
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Socket {
     tcp: TcpStream,
     write_timeout: Duration,
-    /// Set while a write waits.
+    /// The timer for `write_timeout`. It is set while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
     /// Set once the write side is closed: the timer for `LINGER_QUIET`, and the deadline for `LINGER_MAX`.
     lingering: Option<(Pin<Box<Sleep>>, Instant)>,

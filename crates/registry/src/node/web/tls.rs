@@ -1,4 +1,5 @@
-//! TLS for the web listener, with the operator's certificate or the node's own. It asks for no client certificate.
+//! TLS for the web listener, with either the operator's certificate or the node's certificate. The listener does not
+//! ask for a client certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -44,8 +44,8 @@ const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const PRUNE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Joins the cluster with a token, and prints the agent's identity. An external server is checked first, so that
-/// a refusal leaves the token unused.
+/// Joins the cluster with a token, and prints the agent's identity. An external server is checked before the token is
+/// sent, so that the token stays unused if the check fails.
 pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(token_file)
         .with_context(|| format!("cannot read the join token in {}", token_file.display()))?;
@@ -73,7 +73,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the registry has revoked this agent, or was restored from a backup that does not know it.
+/// Whether the registry rejects this agent. That happens if the agent was revoked, or if the registry was restored
+/// from a backup that does not contain the agent.
 async fn is_rejected(config: &Config, files: &IdentityFiles) -> anyhow::Result<bool> {
     let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
     let mut access = api.access();
@@ -95,7 +96,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         ended = Box::pin(serve(config, &tasks)) => ended,
         task = tasks.first_dead() => panics::exit_for_dead_task(task),
     };
-    // Cancel the tasks only now: PostgreSQL's shutdown needs those that drain streams, renew the lease and report.
+    // Cancel the tasks only after `serve` has returned. While PostgreSQL shuts down, tasks must still drain the
+    // change streams, renew the lease and send reports.
     if tokio::time::timeout(CANCEL_TIMEOUT, tasks.shut_down()).await.is_err() {
         warn!("a task is blocked; the agent exits without waiting for it");
     }
@@ -175,7 +177,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         });
     let store = RecordStore::open(&config.data_dir, &config.name, verifier)
         .context("the records cannot be opened")?;
-    let record_writer = RecordWriter::start(store).context("the records' thread cannot be started")?;
+    let record_writer =
+        RecordWriter::start(store).context("the thread that writes the records cannot be started")?;
     if let Some(external) = hosting.external() {
         external.admission().use_records(record_writer.clone());
     }
@@ -220,7 +223,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         streams,
         integrity,
     );
-    // Spawn it as a job, which may end: the agent keeps running if the port is taken.
+    // Spawn the HTTP server as a job, because a job may end without stopping the agent. The agent then keeps running
+    // even if the port is taken.
     tasks.spawn_job(async move {
         if let Err(error) = http.await {
             warn!(%error, "cannot serve probes and metrics on http.listen");
@@ -280,7 +284,7 @@ async fn prune_logs(host: Host) {
     loop {
         tokio::time::sleep(PRUNE_PERIOD).await;
         let host = host.clone();
-        // It logs its own errors.
+        // `Host::prune_logs` logs its own errors.
         let _ = tokio::task::spawn_blocking(move || host.prune_logs()).await;
     }
 }
@@ -297,7 +301,8 @@ async fn wait_for_stop() -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
         _ = restart.recv() => {
             info!("the agent exits for a restart; PostgreSQL keeps running");
-            // Exit at once, as in a crash: a primary's lease stays valid, and steps resume from the journal.
+            // Exit at once, as if the agent had crashed. A primary's lease stays valid, and the next agent process
+            // resumes unfinished steps from the journal.
             #[allow(clippy::disallowed_methods, reason = "an orderly exit would stop PostgreSQL")]
             std::process::exit(0);
         }

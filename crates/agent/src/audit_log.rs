@@ -1,4 +1,4 @@
-//! Starts the tasks that turn PostgreSQL's log into audit records, and the task that checks its logging settings.
+//! Starts the tasks that turn PostgreSQL's log into audit records, and the task that checks the log settings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// After a start, how long the collector waits for the registry to list the owners of personal logins.
 const OWNERS_WAIT: Duration = Duration::from_secs(3);
 
-/// Starts the tasks, which run as long as the agent does.
-/// Does nothing for an external server, whose log is out of reach.
+/// Starts the tasks, which run as long as the agent does. Does nothing for an external server, because the agent
+/// cannot read that server's log.
 pub fn start(member: &str, executor: Arc<StepExecutor>, api: Api, credentials: Credentials) {
     let Some(host) = executor.hosting.own().cloned() else {
         return;

@@ -1,7 +1,7 @@
 //! The `reeve-registry` command line: runs a node, or one of the commands that maintain it.
 //!
-//! It is in the library because an `async fn` is compiled in the crate that polls it: a `main.rs` that ran futures would
-//! compile most of the program again.
+//! This code is in the library to save build time. An `async fn` is compiled in the crate that polls it. If `main.rs`
+//! ran the futures, most of the program would be compiled a second time.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -44,17 +44,23 @@ enum CliCommand {
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
-    /// Set this node's data aside and join again under a new id. Use it when the data is lost or damaged.
+    /// Set this node's data aside and join again under a new id.
+    ///
+    /// Use this command when the node's data is lost or damaged.
     Rejoin {
         /// The file with a new join token. Needed only if the node's certificate is lost or has expired.
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
-    /// Replace this node's expired certificate. Needs the root key; the node must be stopped.
+    /// Replace this node's expired certificate.
+    ///
+    /// The command needs the root key, and the node must be stopped.
     RenewCertificate,
-    /// Create a join token for an admin when no admin can. Needs the root key; the node must be running. It is audited.
+    /// Create a join token for an admin when no admin can sign in.
+    ///
+    /// The command needs the root key, and the node must be running. The request is recorded in the audit log.
     AdminToken {
-        /// The admin's name: a new one, or that of an existing admin.
+        /// The name of a new or existing admin.
         #[arg(long)]
         name: String,
         /// The file to write the token to.
@@ -100,8 +106,8 @@ fn leave_no_core() -> io::Result<()> {
     Ok(setrlimit(Resource::Core, none)?)
 }
 
-/// Disables transparent huge pages. The allocator touches memory sparsely, so 2 MB pages would stay mostly empty, and
-/// zeroing them takes a third of the startup time.
+/// Disables transparent huge pages. The allocator touches memory sparsely, so 2 MB pages would stay mostly empty.
+/// Zeroing those pages would also take a third of the startup time.
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         eprintln!("cannot disable transparent huge pages, so memory use may be higher: {error}");
@@ -120,8 +126,9 @@ pub fn main() -> ExitCode {
     ExitCode::from(status(&error))
 }
 
-/// The exit status for an error. It is 70 if the data folder is damaged, rolled back or from a newer release: a
-/// restart would fail again, so the service manager must not try one (docs/reference/hosts.md).
+/// The exit status for an error. The status is 70 if the data folder is damaged, rolled back or from a newer release.
+/// A restart would fail again in those cases, so 70 means that the service manager must not restart the node
+/// (docs/reference/hosts.md).
 fn status(error: &anyhow::Error) -> u8 {
     let is_for_good = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -153,7 +160,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     telemetry::init(&layered.config.logs)?;
-    // This fails only if a provider is already installed.
+    // This fails only if a crypto provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let config = layered.config;
     let threads = Threads::begin(config.worker_threads(), config.runtime.consensus_thread)?;
@@ -193,7 +200,7 @@ fn tell_rejoined(done: &rejoin::RejoinOutcome) {
     for was in &done.listed {
         println!("node {was} is still a member; have an admin run: reeve cluster remove-node {was}");
     }
-    println!("start it as before");
+    println!("start this node as before");
 }
 
 #[cfg(test)]

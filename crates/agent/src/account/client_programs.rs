@@ -1,14 +1,16 @@
-//! Finds `pg_dump` of the server's major version. An older one refuses the server, and a newer one may write
-//! statements that the server cannot load.
+//! Finds a `pg_dump` with the same major version as the server. An older `pg_dump` refuses to dump the server, and a
+//! newer `pg_dump` may write statements that the server cannot load.
 
 use std::path::{Path, PathBuf};
 
 use reeve_database::server::connector::Programs;
 use tracing::warn;
 
-/// Searches `postgres.bin_dir`, the folders of Debian's and Red Hat's packages, and `PATH`. If none has the right
-/// `pg_dump`, returns the folder that the system's package would install it in. The agent then finds the program
-/// without a restart once that package is installed.
+/// Returns the folder that has the right `pg_dump`. Searches `postgres.bin_dir`, the folders of the Debian and Red Hat
+/// packages, and `PATH`.
+///
+/// If the search fails, returns the folder in which the system's package would install `pg_dump`. Once that package is
+/// installed, the agent finds the program without a restart.
 pub(super) async fn find(bin_dir: Option<&Path>, major: u32) -> PathBuf {
     if let Some(bin_dir) = bin_dir {
         if major_in(bin_dir).await == Some(major) {
@@ -52,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_servers_version_is_used() {
+    async fn pg_dump_is_used_only_if_its_major_version_matches_the_server() {
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("pg_dump");
         std::fs::write(&program, "#!/bin/sh\necho 'pg_dump (PostgreSQL) 97beta1'\n").unwrap();

@@ -11,10 +11,12 @@ use super::address;
 
 const UNSUITABLE: &str = "UNSUITABLE_SERVER";
 const MAJOR_MIN: u32 = 15;
-/// A startup option with a recognizable value. A pooler refuses or drops it, like the options that the agent needs.
+/// A startup option with a recognizable value, used to detect a connection pooler. A pooler refuses or drops this
+/// option, just as it would refuse or drop the startup options that the agent needs.
 const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
 
-/// Returns the statement that grants each privilege that the account lacks. `$1` is appended to each `GRANT`.
+/// For each privilege that the account lacks, this query returns a statement that grants the privilege. `$1` is
+/// appended to each `GRANT`.
 const GRANTS: &str = "SELECT format(statement, rolname) FROM pg_catalog.pg_roles, LATERAL (VALUES \
         ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
         ('ALTER ROLE %I INHERIT;', rolinherit), \
@@ -44,7 +46,7 @@ impl Login<'_> {
         Ok(major)
     }
 
-    /// Refuses a server that accepts any password, since each tenant could then log in as any other.
+    /// Refuses a server that accepts any password, since each tenant could then log in as any other tenant.
     pub(super) async fn refuse_passwordless(&self) -> Result<(), Error> {
         let wrong = self.options().password(&uuid::Uuid::new_v4().to_string());
         match server::connect(&wrong).await {
@@ -94,7 +96,8 @@ impl Login<'_> {
     }
 
     async fn require_rights(&self, session: &mut PgConnection, major: u32) -> Result<(), Error> {
-        // From 16, each membership has its own INHERIT option, which ALTER ROLE does not change.
+        // Since PostgreSQL 16, each role membership has its own INHERIT option. ALTER ROLE does not change that
+        // option, so the GRANT must set it.
         let ending = if major >= 16 { " WITH INHERIT TRUE;" } else { ";" };
         let statements: Vec<String> = sqlx::query_scalar(GRANTS).bind(ending).fetch_all(session).await?;
         if statements.is_empty() {
@@ -147,7 +150,7 @@ impl Login<'_> {
     }
 }
 
-/// `version` is `server_version_num`.
+/// Extracts the major version from a `server_version_num` value. Fails if Reeve does not support that version.
 fn supported_major(version: &str) -> Result<u32, Error> {
     match version.parse::<u32>().unwrap_or_default() / 10_000 {
         major @ MAJOR_MIN.. => Ok(major),
@@ -158,13 +161,14 @@ fn supported_major(version: &str) -> Result<u32, Error> {
     }
 }
 
-/// Uses the simple protocol, because a pooler may lose a prepared statement.
+/// Runs a query that returns one text value. Uses the simple query protocol, because a pooler may lose a prepared
+/// statement.
 pub(super) async fn text(session: &mut PgConnection, query: &'static str) -> Result<String, Error> {
     Ok(sqlx::raw_sql(query).fetch_one(session).await?.try_get(0)?)
 }
 
 pub(super) async fn close(session: PgConnection) {
-    // A failure is harmless: closing cleanly only keeps a lost connection out of the server's log.
+    // A failure is harmless. The only reason to close cleanly is that the server would otherwise log a lost connection.
     let _ = session.close().await;
 }
 

@@ -1,4 +1,5 @@
-//! The agent's account on an external server: its password, the provider's CA, and the checks before it is used.
+//! The agent's account on an external server: the account's password, the provider's CA, and the checks that run
+//! before the agent uses the account.
 
 mod client_programs;
 mod login;
@@ -21,13 +22,13 @@ use rustls::pki_types::pem::PemObject;
 use self::login::Login;
 use crate::config::{Config, ExternalSettings};
 
-/// The capability of an agent that has client programs of the server's version.
+/// The agent reports this capability if it has PostgreSQL client programs that match the server's version.
 const PG_DUMP: &str = "pg_dump";
 /// The error code for problems that are corrected by changing the agent's settings.
 const SETTINGS: &str = "EXTERNAL_SETTINGS";
 
 /// Logs in, refuses a server or an account that Reeve cannot use, and detects the account's capabilities. Changes
-/// nothing on the server, and accepts one that is read-only at the moment.
+/// nothing on the server. A server that is read-only at the moment is accepted.
 pub async fn connect(config: &Config) -> Result<Server, Error> {
     let settings = settings(config)?;
     let (ca, password) = (plain_ca_file(config, settings)?, password(settings).await?);
@@ -64,7 +65,7 @@ pub fn capabilities(server: &Server) -> Vec<String> {
     names
 }
 
-/// The provider's CA certificates as plain PEM, without anything else that their file holds.
+/// The provider's CA certificates as plain PEM. Any other content of the CA file is left out.
 pub fn ca_pem(settings: &ExternalSettings) -> Result<String, Error> {
     server_ca::read(&settings.ca_file).map_err(|error| {
         let file = settings.ca_file.display();
@@ -77,8 +78,8 @@ fn settings(config: &Config) -> Result<&ExternalSettings, Error> {
     config.external().ok_or_else(refused)
 }
 
-/// Returns the configured CA file if drivers can read it as it is. A renewed file is then used without a restart.
-/// Otherwise, writes a copy as plain PEM and returns that.
+/// Returns the path of a CA file that database drivers can read. If they can read the configured file, returns that
+/// file, so that a renewed file is used without a restart. Otherwise, writes a copy as plain PEM and returns the copy.
 fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf, Error> {
     let pem = ca_pem(settings)?;
     let certificates = |bytes: &[u8]| {
@@ -93,7 +94,7 @@ fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Writes the converted copy again, if `server` uses one and the CA file has been renewed.
+/// If `server` uses a plain PEM copy of the CA file and the CA file has been renewed, updates the copy.
 pub fn refresh_ca_copy(server: &Server, settings: &ExternalSettings) -> Result<(), Error> {
     if let Transport::Tls { ca, .. } = &server.connector().transport
         && *ca != settings.ca_file

@@ -1,4 +1,4 @@
-//! Reads the account's password from a file, a variable or Vault. Errors never quote it.
+//! Reads the account's password from a file, an environment variable or Vault. Errors never quote the password.
 
 use std::fs::File;
 use std::io::Read;
@@ -30,12 +30,13 @@ struct VaultRead {
     pause: Duration,
 }
 
-/// Reads the current password from its source. Call it as often as needed: while Vault's answer stays the same, the
-/// pause between requests to Vault grows from 1 s to 30 s.
+/// Reads the current password from its source. Frequent calls are fine, because Vault's answer is cached. While the
+/// answer stays the same, the pause between requests to Vault grows from 1 s to 30 s.
 pub async fn password(settings: &ExternalSettings) -> Result<Zeroizing<String>, Error> {
     let (source, answer) = match (&settings.password_file, &settings.password_env) {
         (Some(path), _) => (format!("the file {}", path.display()), from_file(path)),
-        // Do not show the variable's name: it may be a password that was entered there by mistake.
+        // Do not show the variable's name. The operator may have put the password itself in `external.password_env`
+        // by mistake.
         (None, Some(name)) => ("the variable in external.password_env".to_owned(), from_env(name)),
         (None, None) => {
             let secret = &settings.vault;
@@ -84,7 +85,8 @@ async fn paced(
     answer
 }
 
-/// Removes what editors and shells add. Spaces are kept, since a password may begin or end with one.
+/// Decodes the password, and removes the byte order mark, line ends and blank lines that editors and shells add.
+/// Spaces are kept, since a password may begin or end with a space.
 fn parse(bytes: &[u8]) -> Answer {
     if bytes.len() > BYTES_MAX {
         return Err(format!("it has more than {BYTES_MAX} bytes"));

@@ -13,7 +13,8 @@ use crate::config::{Config, ExternalSettings};
 const WRITABILITY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' \
     WHEN current_setting('transaction_read_only')::boolean THEN 'read-only' ELSE 'writable' END";
 
-/// Fails if the agent could not work on the server now. Changes nothing there.
+/// Checks the external server, and returns the report. Fails if the agent cannot use the server at the moment. Changes
+/// nothing on the server.
 pub async fn check(config: &Config) -> Result<String, Error> {
     let (settings, server) = (settings(config)?, connect(config).await?);
     let (ca, password) = (plain_ca_file(config, settings)?, password(settings).await?);
@@ -30,7 +31,9 @@ pub async fn check(config: &Config) -> Result<String, Error> {
         lines.push(match try_reader(&Login { host, port, ..writer }).await {
             Ok(()) => format!("the reader endpoint {} accepts the account", address(host, port)),
             Err(error) => {
-                format!("warning: clients get no reader endpoint until it accepts the account: {error}")
+                format!(
+                    "warning: clients get no reader endpoint until that endpoint accepts the account: {error}"
+                )
             }
         });
     }
@@ -57,7 +60,7 @@ async fn require_writable(writer: &Login<'_>) -> Result<(), Error> {
              external.reader_host (--reader)"
         }
         _ => {
-            "is read-only. Providers do this to a server whose disk is full; see default_transaction_read_only"
+            "is read-only. Providers make a server read-only when its disk is full; see default_transaction_read_only"
         }
     };
     let message = format!("{} {why}", address(writer.host, writer.port));

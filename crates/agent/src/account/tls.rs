@@ -1,4 +1,5 @@
-//! Verifies a server's certificate against only the provider's CA, as clients will, and explains any failure.
+//! Verifies a server's certificate, and explains any failure. Only the provider's CA is trusted, because clients will
+//! also trust only that CA.
 
 use std::io;
 use std::path::Path;
@@ -39,7 +40,7 @@ async fn handshake(host: &str, port: u16, ca: &Path) -> io::Result<()> {
         b'S' => {}
         b'N' => {
             return Err(io::Error::other(
-                "the server offers no TLS, which Reeve needs; set `ssl = on` there",
+                "the server offers no TLS, which Reeve needs; set `ssl = on` on the server",
             ));
         }
         _ => {

@@ -1,13 +1,14 @@
-//! Decides when streams may send, up to where the WAL is safe from a failover, and whether a stream can continue.
+//! Decides when streams may send changes, how much of the WAL would survive a failover, and whether a stream can
+//! resume.
 //!
 //! One invariant lets streams survive a change of primary: **a stream's slot exists only if it has missed no change.**
-//! `replication/streams.rs` in `reeve-host` maintains it. Before a switchover, that code closes the server to tenants,
+//! `replication/streams.rs` in `reeve-host` ensures this. Before a switchover, that code closes the server to tenants,
 //! waits until each slot's `confirmed_flush_lsn` has passed the tenants' last commit, and records those slots in the
 //! WAL. The next primary recreates the slots before it admits tenants. On PostgreSQL 17 and later, standbys also keep
 //! copies of the slots for a failover. So a stream's own loop does nothing special for a switchover. It only has to
 //!
-//! - run inside [`Continuity::while_sending`], which keeps running while the server is closed for that wait,
-//! - call [`Continuity::wait_until_safe`] before each request to a sink, also for a snapshot's consistent point,
+//! - run inside [`Continuity::while_sending`], which keeps the loop running while a switchover waits for the slots,
+//! - call [`Continuity::wait_until_safe`] before each request to a sink (for a snapshot, pass its consistent point),
 //! - confirm each position as soon as the sink has stored it, and confirm a keepalive's position when nothing is
 //!   waiting to be sent.
 //!
@@ -62,9 +63,11 @@ impl Continuity {
         self.status.borrow().epoch
     }
 
-    /// Waits until this member may send, and runs `work` for as long as it may. `None`: `work` was cancelled.
+    /// Waits until this member may send changes, and then runs `work`. If the member may no longer send, cancels
+    /// `work` and returns `None`.
     ///
-    /// Cancelling must close every replication connection, because PostgreSQL's shutdown waits for their clients.
+    /// When `work` is cancelled, it must close all of its replication connections, because PostgreSQL waits for
+    /// replication clients when it shuts down.
     pub async fn while_sending<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let is_sending = || self.may_send() && self.hosting.is_ready();
         while !is_sending() {
@@ -87,7 +90,7 @@ impl Continuity {
         let lsn = self.hosting.own().map_or(0, |_| lsn);
         let mut safe_lsn = self.hosting.streams().safe_lsn.subscribe();
         loop {
-            // The sender lives as long as the instance.
+            // This cannot fail, because `self.hosting` keeps the channel's sender alive.
             let _ = safe_lsn.wait_for(|safe| *safe >= lsn).await;
             if self.may_send() {
                 return;
@@ -96,8 +99,9 @@ impl Continuity {
         }
     }
 
-    /// Registers each stream's slot and database, so that the isolation check accepts its slot, publications and event
-    /// triggers. Add a stream before any of those is created, and remove it after the last is dropped.
+    /// Registers each stream's slot and database, so that the isolation check accepts the stream's slot, publications
+    /// and event triggers. Register a stream before any of these objects is created, and keep it registered until all
+    /// of them are dropped.
     pub fn register(&self, databases: BTreeMap<String, String>) {
         self.timelines.retain(|slot| databases.contains_key(slot));
         *self.hosting.streams().registered.lock() = Some(databases);
@@ -109,7 +113,8 @@ impl Continuity {
     }
 }
 
-/// Why a stream whose snapshot is complete cannot continue from `position`. `None`: it can, with this slot.
+/// Returns the reason why a stream cannot continue from `position`, or `None` if it can continue with this slot. The
+/// stream's snapshot must be complete.
 pub async fn gap(
     session: &mut PgConnection,
     slot: &str,
@@ -130,7 +135,7 @@ fn reason(slot: Option<(bool, Option<String>, bool, i64)>, position: u64) -> Opt
             "PostgreSQL invalidated the stream's replication slot, as it can on a standby before a failover"
         }
         None if !is_in_database => "the tenant's database was replaced",
-        // The stream was stopped, and this slot is a standby's copy that outlived the original.
+        // The stream was stopped, and its original slot was dropped. This slot is a copy that remained on a standby.
         None if !has_publications => "the stream's publications were removed",
         None if position > end.cast_unsigned() => "the server has lost changes that were sent",
         None => return None,

@@ -1,4 +1,5 @@
-//! Hands batches to the sink in order, once no failover can undo them, and advances the position after each.
+//! Sends batches to the sink in order. Each batch waits until no failover can undo it. The stream's position advances
+//! after each batch.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -57,8 +58,8 @@ impl<'a> Delivery<'a> {
         self.position.subscribe()
     }
 
-    /// Sends what `read` queues, until `read` has ended and the queue is empty. If the sink keeps failing, `read` is
-    /// cancelled.
+    /// Sends the batches that `read` puts in `queue`, until `read` has ended and the queue is empty. If the sink keeps
+    /// failing, `read` is cancelled.
     pub(super) async fn pump<T>(
         &mut self,
         queue: mpsc::Receiver<Batch>,
@@ -74,8 +75,8 @@ impl<'a> Delivery<'a> {
         read
     }
 
-    /// Call after a session has ended with `error`. If the sink caused that, retries the held payload until it is
-    /// stored, with no PostgreSQL session open, and returns true.
+    /// Call this after a PostgreSQL session has ended with `error`. If the sink caused the error, retries the held
+    /// payload until the sink has stored it, and returns true. No PostgreSQL session is open during these retries.
     pub(super) async fn recover(&mut self, error: &Error) -> bool {
         let Some(payload) = self.held.take() else {
             if error.is_permanent() {
@@ -110,8 +111,9 @@ impl<'a> Delivery<'a> {
             let mut achieved = progress.lock();
             achieved.waiting_since = Some(achieved.waiting_since.map_or(since, |known| known.min(since)));
         }
-        // The commit record of a partly decoded transaction ends at an unknown LSN, and a standby may have only part of
-        // it. PostgreSQL decodes only flushed WAL, so the current flush position is a safe upper bound. Wait for that.
+        // If the batch ends in the middle of a transaction, the LSN at which its commit record ends is not known yet,
+        // and a standby may have only part of that record. PostgreSQL decodes only flushed WAL, so the record ends at
+        // or before the current flush position. Wait until that position is safe from a failover.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
             needed = needed.max(slots::flushed_lsn(stream.server()).await?);

@@ -49,12 +49,13 @@ pub struct Lag {
     pub tenant: String,
     /// `None` until the snapshot is complete.
     pub bytes: Option<u64>,
-    /// `None` while the snapshot advances.
+    /// `None` while the snapshot is making progress.
     pub seconds: Option<u64>,
     pub is_failing: bool,
 }
 
-/// Starts the task that runs the registry's streams whenever this member may send.
+/// Starts the task that runs the change streams that the registry requests. The streams run only while this member may
+/// send changes.
 pub fn start(hosting: impl Into<Hosting>, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
     let (publish, lags) = watch::channel(Vec::new());
     let hosting = hosting.into();
@@ -69,7 +70,8 @@ pub fn start(hosting: impl Into<Hosting>, api: Api, continuity: Continuity) -> w
     lags
 }
 
-/// Never returns. Cancelling it stops the streams.
+/// Sends the streams' reports to the registry and applies its responses, in an endless loop. Cancelling this future
+/// stops the streams.
 async fn sync(hosting: &Hosting, api: &Api, continuity: &Continuity, publish: &watch::Sender<Vec<Lag>>) {
     let mut runner = Runner::new(hosting.clone(), continuity.clone());
     let mut synced = None::<Instant>;

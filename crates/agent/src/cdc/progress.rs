@@ -29,7 +29,7 @@ pub(super) struct Achieved {
     pub waiting_since: Option<i64>,
     /// The requested tables that are not streamed, with the reasons.
     pub not_streamed: Option<String>,
-    /// Why the last attempt to send tables again has failed.
+    /// The error of the last attempt to resend tables, if that attempt failed.
     pub resend_error: Option<Error>,
     /// The last edit whose added and removed tables have been announced to the sink.
     pub announced_edit: u64,
@@ -37,13 +37,14 @@ pub(super) struct Achieved {
     pub delivered: Option<Instant>,
     /// A replacement sink with new secrets, kept here until the task takes it.
     pub new_sink: Option<Sink>,
-    /// What the task waits for, by the time at which each wait began.
+    /// A description of each wait that the task is in, keyed by the time when the wait began.
     waits: BTreeMap<Instant, String>,
-    /// The end of the WAL as seen at some moment, and that moment. It is cleared once the stream reaches that LSN.
+    /// An end-of-WAL LSN that the stream has not reached yet, and the time when that LSN was observed. It is cleared
+    /// once the stream reaches the LSN.
     behind: Option<(u64, Instant)>,
 }
 
-/// Removes its wait from the report when it ends or is cancelled.
+/// A guard that removes a wait from the report when the wait ends or is cancelled.
 struct Wait<'a>(&'a Progress, Instant);
 
 impl Drop for Wait<'_> {
@@ -73,7 +74,8 @@ impl Progress {
         }
     }
 
-    /// Runs `work`. If it takes long, the report says that the stream is "waiting for" what `describe` returns.
+    /// Runs `work`. If `work` takes longer than `WAIT_SHOWN_AFTER`, the report shows "waiting for" followed by the
+    /// text that `describe` returns.
     pub(super) async fn waiting_for<T, F: Future<Output = String>>(
         &self,
         describe: impl Fn() -> F,
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_wait_and_a_position_that_stays_behind_count_as_lag() {
+    async fn lag_grows_during_a_long_wait_or_while_the_position_is_behind_the_wal() {
         let progress = Progress::default();
         let measure = |end: u64| {
             let report = progress.lock().measure(Some(end));

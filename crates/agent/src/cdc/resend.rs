@@ -1,5 +1,6 @@
-//! Reads outdated tables again while their stream continues. It takes a snapshot, and then reads the later changes from
-//! a temporary slot. `outdated` merges both into the stream.
+//! Reads outdated tables again while their stream continues. Such a resend takes a snapshot of the tables, and then
+//! reads their later changes from a temporary slot. The `outdated` module merges the snapshot and the changes into the
+//! stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,7 +27,8 @@ const DELAY: Duration = Duration::from_millis(300);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LONGEST: Duration = Duration::from_secs(60);
 
-/// Runs one resend at a time. Dropping it closes the resend's sessions, which drops its slot.
+/// Runs one resend at a time. Dropping the `Resender` closes the resend's sessions, and PostgreSQL then drops the
+/// temporary slot.
 pub(super) struct Resender<'a> {
     stream: &'a Stream,
     running: Option<Running<'a>>,
@@ -52,7 +54,7 @@ impl<'a> Resender<'a> {
         Resender { stream, running: None, due: None, backoff: Backoff::between(RETRY_FIRST, RETRY_LONGEST) }
     }
 
-    /// Stops a resend that is complete or cancelled, and starts one that is due.
+    /// Stops the current resend if it is complete or cancelled. Starts the next resend if it is due.
     pub(super) fn steer(&mut self, changes: &mut Changes<'_>) {
         if changes.outdated.is_resending() {
             return;
@@ -110,7 +112,8 @@ impl<'a> Resender<'a> {
         match news {
             News::Due => {}
             News::Piece(piece) => {
-                // Progress clears only a transient error: a permanent one may recur later in the same table.
+                // A new piece shows that the resend is making progress, so clear a transient error. Keep a permanent
+                // error, because it may occur again later in the same table.
                 let mut achieved = self.stream.progress.lock();
                 achieved.resend_error.take_if(|error| !error.is_permanent());
                 changes.outdated.add_piece(piece);

@@ -19,7 +19,7 @@ use reeve_consensus::{Consensus, ReadConsistency, Unavailable};
 /// A node counts as leader only if a quorum confirms it within this time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Proof that policy allowed an action. The fields are private, so only this module can create one.
+/// Proof that policy allowed an action. The fields are private, so only the `policy` module can create a permit.
 #[derive(Clone, Debug)]
 pub struct Permit {
     pub(super) actor: Actor,
@@ -55,10 +55,10 @@ pub enum Denied {
     /// The role does not allow the action.
     #[error("the role {} lacks the permission {}; ask an admin for another role", role.as_str(), action.as_str())]
     WrongRole { role: Role, action: Action },
-    /// The tenant is outside the caller's scope. The API responds as if it did not exist.
+    /// The tenant is outside the caller's scope. The API responds as if the tenant did not exist.
     #[error("no such tenant")]
     OutOfScope,
-    /// A policy forbids it. The message names the policy.
+    /// A policy forbids the action. The message names the policy.
     #[error("{message}")]
     Policy { policy: Arc<str>, message: String },
 }
@@ -92,7 +92,8 @@ pub struct RoleGrant<'a> {
     visibility: Option<Visibility<'a>>,
 }
 
-/// Looks up the caller and checks its role. For a fleet-wide read, also checks the policies. Checks no tenant.
+/// Looks up the caller and checks its role. For a fleet-wide read, also checks the policies. Access to a particular
+/// tenant is checked later, by `RoleGrant::permit`.
 pub fn authorize_role<'a>(
     state: &'a State,
     caller: &'a Caller,
@@ -145,7 +146,7 @@ impl<'a> RoleGrant<'a> {
         self.principal.scope.holds(&operation.tenant) && self.hiding(&operation.tenant).is_none()
     }
 
-    /// The policies that can hide tenants from the caller, if any can.
+    /// The policies that can hide tenants from the caller, or `None` if there are no such policies.
     pub fn visibility(&self) -> Option<&Visibility<'a>> {
         self.visibility.as_ref()
     }
@@ -161,7 +162,7 @@ impl<'a> RoleGrant<'a> {
         hiding.map_or(Ok(()), |policy| Err(Denied::hidden_by(&policy)))
     }
 
-    /// Whether the caller's role and scope include every tenant. Policies may still hide some.
+    /// Whether the caller's role and scope include every tenant. Policies may still hide some tenants.
     pub fn has_fleet_scope(&self) -> bool {
         self.principal.scope == Scope::Fleet && self.principal.role != Role::Agent
     }
@@ -195,13 +196,14 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        // Some roles lack this permission but may request it from an admin. They may request it for any tenant that
-        // they may read.
+        // Some roles lack the permission for `self.action`, but may request it from an admin. They may do so for any
+        // tenant that they can read, so check the permission to read instead.
         let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         role::decide(*role, scope, action, tenant) == Decision::Permit
     }
 
-    /// An agent sees the tenants of its group, and those for which it has an open step.
+    /// An agent sees only the tenants of its group, and the tenants for which it has an open step. Always true for
+    /// other roles.
     fn sees_placed(&self, state: &State, tenant: &Tenant) -> bool {
         if self.principal.role != Role::Agent {
             return true;
@@ -225,7 +227,7 @@ pub fn decide(
     authorize_role(state, caller, action)?.permit(state, tenant)
 }
 
-/// For an agent's report, which must be about its own step.
+/// Authorizes an agent's report on a step. The caller must be the agent that the report names.
 pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permit, Denied> {
     let permit = decide(state, caller, Action::ServeAsAgent, None)?;
     if caller.agent().as_ref() != Some(&report.agent) {
@@ -234,7 +236,8 @@ pub fn for_step(state: &State, caller: &Caller, report: &Report) -> Result<Permi
     Ok(permit)
 }
 
-/// For removing a node: the caller is an admin, or the node itself after it rejoined under a new id.
+/// Authorizes the removal of a node. The caller must be an admin or the node itself. A node removes its old id after
+/// it has rejoined under a new id.
 pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<Permit, Denied> {
     let action = match caller.node() == Some(node.0) {
         true => Action::KnowSelf,
@@ -243,12 +246,13 @@ pub fn for_node_removal(state: &State, caller: &Caller, node: NodeId) -> Result<
     decide(state, caller, action, None)
 }
 
-/// For this node, once it has verified that a request for an admin token was made with the root key.
+/// Authorizes this node to create an admin token. The node must first verify that the request for the token was made
+/// with the root key.
 pub fn for_root_key(state: &State, node: &Caller) -> Result<Permit, Denied> {
     Ok(Permit { has_root_key: true, ..decide(state, node, Action::KnowSelf, None)? })
 }
 
-/// For a caller without a certificate that presents a join token. The state machine verifies the token.
+/// Authorizes a caller that has no certificate and presents a join token. The state machine verifies the token.
 pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
     Permit {
         actor: Actor::Joiner,
@@ -263,8 +267,8 @@ pub fn for_joiner(state: &State, caller: &Caller) -> Permit {
     }
 }
 
-/// For the controllers, once a quorum has confirmed that this node leads. The permit expires with the term: the log
-/// rejects proposals from an older term.
+/// Authorizes the controllers, once a quorum has confirmed that this node is the leader. The permit is usable only in
+/// the current Raft term, because the log rejects proposals from an older term.
 pub async fn for_controller(consensus: &Consensus) -> Result<Permit, Unavailable> {
     let view = consensus.read(ReadConsistency::Linearizable, Instant::now() + CONFIRM_TIMEOUT).await?;
     if !consensus.is_leader() {

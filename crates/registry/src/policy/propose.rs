@@ -1,4 +1,5 @@
-//! The only way to propose: builds a log entry with the actor, its authorization and its audit details.
+//! Builds and proposes a log entry with the actor, its authorization and its audit details. This is the only way to
+//! propose a command.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl Intent {
         self
     }
 
-    /// Sets the reason from the call's metadata, unless the request has one of its own.
+    /// Sets the reason from the call's metadata, unless the request already gave a reason.
     pub fn or_because(mut self, reason: &str) -> Intent {
         if self.reason.is_empty() {
             reason.clone_into(&mut self.reason);
@@ -55,7 +56,7 @@ impl Intent {
         self.request.as_ref()
     }
 
-    /// Ties the record to a trace.
+    /// Sets the trace id for the audit record.
     pub fn traced(mut self, trace_id: String) -> Intent {
         self.trace_id = trace_id;
         self
@@ -68,7 +69,7 @@ impl From<Command> for Intent {
     }
 }
 
-/// Proposes, and returns the state machine's result. A permit covers one proposal.
+/// Proposes a command, and returns the state machine's result. A permit covers one proposal.
 pub async fn propose(
     node: &NodeContext,
     permit: Permit,
@@ -120,8 +121,8 @@ async fn say(
     answer
 }
 
-/// Applies the command to a copy of `state`, without proposing it. A request id that another request has used is
-/// refused, but a dry run does not use up its own id.
+/// Applies the command to a copy of `state`, without proposing it. The dry run is refused if another request has
+/// already used its request id. The dry run itself does not mark the id as used.
 pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());

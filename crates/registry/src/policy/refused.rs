@@ -1,4 +1,4 @@
-//! Writes refused calls and failed sign-ins to the audit log, and summarizes them under a flood.
+//! Writes refused calls and failed sign-ins to the audit log, and summarizes them when there are many.
 //!
 //! The first refusal of a kind is written at once. Its repeats within a minute are counted and written as one record.
 
@@ -19,13 +19,13 @@ use crate::node::context::NodeContext;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The most kinds of refusal recorded individually for one caller in a window. All unauthenticated callers count as
-/// one, so that they cannot crowd out the refusals of principals.
+/// At most this many kinds of refusal are recorded individually for one caller in a window. All unauthenticated
+/// callers count as a single caller, so that their refusals cannot crowd out the refusals of principals.
 const KINDS_PER_CALLER_MAX: usize = 10;
 const KINDS_MAX: usize = 100;
 const WHY_CHARS_MAX: usize = 300;
 const ANONYMOUS: &str = "anonymous";
-/// Stands for several callers or actions in a summary.
+/// The placeholder for the caller or the action in a summary that covers several callers or actions.
 const SEVERAL: &str = "several";
 
 /// The kinds of refusal that this node has seen in the current window, each with its number of repeats.
@@ -52,7 +52,7 @@ impl Kind {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. Returns its kind if it is the first, and so starts a new window.
+    /// Counts a refusal. The first refusal of a kind starts a new window, and only then is the kind returned.
     fn count(&self, mut kind: Kind) -> Option<Kind> {
         let mut open = self.0.lock();
         if !open.contains_key(&kind) {
@@ -79,7 +79,7 @@ impl RefusalLog {
 }
 
 /// Records a refusal in the background. `caller` is a principal's id, or empty if the caller is not authenticated.
-/// `action` is a fixed word such as "session.sign_in". `why` is one line without secrets.
+/// `action` is a fixed name such as "session.sign_in". `why` is one line without secrets.
 pub fn audit_refusal(node: &NodeContext, caller: &str, address: SocketAddr, action: &'static str, why: &str) {
     let kind = Kind {
         caller: if caller.is_empty() { ANONYMOUS } else { caller }.to_owned(),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_bounded_and_hides_no_other_caller() {
+    fn a_flood_of_refusals_is_capped_and_other_callers_are_still_recorded() {
         let log = RefusalLog::default();
         let opened = (0..1_000).filter_map(|why| log.count(kind(ANONYMOUS, why))).count();
         assert_eq!(opened, KINDS_PER_CALLER_MAX + 1);

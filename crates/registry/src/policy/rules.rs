@@ -28,7 +28,8 @@ static ACTIONS: LazyLock<Vec<ActionSpec>> = LazyLock::new(|| {
 
 type Engines = Vec<(Hash, Arc<Engine>)>;
 
-/// Caches parsed policies by digest. It can be global, because States with the same digest have the same policies.
+/// Caches parsed policies by their digest. The cache can be global, because States with the same digest have the same
+/// policies.
 static ENGINES: LazyLock<ArcSwap<Engines>> = LazyLock::new(ArcSwap::default);
 static PARSING: Mutex<()> = Mutex::new(());
 
@@ -36,7 +37,7 @@ pub fn actions() -> &'static [ActionSpec] {
     &ACTIONS
 }
 
-/// The permission that a role needs for an action, if policies know the action.
+/// The permission that a role needs for an action. `None` if policies cannot name the action.
 pub fn permission_of(name: &str) -> Option<Action> {
     BY_NAME.get(name).filter(|row| is_in_policies(row)).map(|row| row.permission)
 }
@@ -50,7 +51,8 @@ pub(super) fn is_exempt(name: &str) -> bool {
     [Action::Join, Action::KnowSelf, Action::ServeAsAgent].iter().any(|action| action.as_str() == name)
 }
 
-/// Whether the action is allowed regardless of policies, so that no policy can lock out the last admin.
+/// Whether this principal may perform the action regardless of policies. The exception exists so that no policy can
+/// lock out the last admin.
 pub fn is_safeguarded(state: &State, principal: &str, name: &str) -> bool {
     (name == POLICY_APPLY || name == POLICY_REMOVE || name == Action::ReadAccess.as_str())
         && is_last_resort(state, principal, wall().max(state.clock))
@@ -75,12 +77,12 @@ pub fn engine(state: &State) -> Arc<Engine> {
     })
 }
 
-/// Whether policies apply to this principal. They never do to nodes and agents.
+/// Whether policies apply to this principal. Policies never apply to nodes and agents.
 pub fn governs(state: &State, principal: &Principal) -> bool {
     state.policies.are_in_force() && !matches!(principal.role, Role::Node | Role::Agent)
 }
 
-/// The policies as they apply to a caller, if any do.
+/// The policies as they apply to this caller, or `None` if the caller is not subject to policies.
 pub fn scope(state: &State, principal: &Principal, caller: &Caller) -> Option<Scope> {
     governs(state, principal).then(|| engine(state).scope(subject(principal, caller)))
 }

@@ -42,7 +42,8 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // These amount to creating a join token, revoking a principal or reading rows, so they share those actions.
+    // These RPCs have no action of their own. Each is equivalent to creating a join token, revoking a principal or
+    // reading rows, and uses the same action.
     let shared = [
         Rpc::IdentityRevokeApiToken,
         Rpc::IdentityCreateEnrollmentToken,
@@ -85,7 +86,8 @@ fn state() -> State {
     state
 }
 
-/// `UPDATE=1` adds the rows of new calls. It never changes or removes a row.
+/// Run this test with `UPDATE=1` to add rows for new RPCs to the golden file. Existing rows are never changed or
+/// removed.
 #[test]
 fn each_roles_permissions_match_the_golden_file() {
     let state = state();
@@ -135,7 +137,7 @@ fn re_enrolling_a_revoked_principal_does_not_revive_its_old_certificates() {
         principal::admit(state, Stamp(1_000 * seconds), ehr, Role::Service, Scope::Fleet);
     };
     enrol(&mut state, 100);
-    assert!(knows(&state, 50), "enrolling a second replica keeps the first valid");
+    assert!(knows(&state, 50), "enrolling a second replica keeps the first replica's certificate valid");
     principal::revoke(&mut state, ehr).unwrap();
     assert!(!knows(&state, 50));
     enrol(&mut state, 200);
@@ -357,7 +359,7 @@ fn only_services_and_agents_may_read_secrets() {
 }
 
 #[test]
-fn the_api_page_lists_who_may_make_each_call() {
+fn the_api_page_lists_the_roles_that_may_make_each_call() {
     let mut calls = std::collections::BTreeMap::<_, Vec<_>>::new();
     for rpc in Rpc::ALL {
         let (service, call) = rpc.path().trim_start_matches("/reeve.v1.").split_once('/').unwrap();

@@ -20,7 +20,8 @@ pub struct Visibility<'a> {
     any: OnceLock<Option<Arc<str>>>,
 }
 
-/// Checks a read that concerns the whole fleet. Returns `None` if no policy can hide a tenant.
+/// Returns the policies that can hide tenants in this call, or `None` if there are no such policies. Fails if the call
+/// is a fleet-wide read that a policy forbids.
 pub(super) fn check<'a>(
     state: &'a State,
     principal: &Principal,
@@ -39,7 +40,8 @@ pub(super) fn check<'a>(
     {
         return Err(Denied::by_policy(&policy, name));
     }
-    // A policy against reading a password does not hide the tenant. The read itself is refused, with the policy's name.
+    // A policy against reading a password does not hide the tenant. Instead, the read fails with an error that names
+    // the policy.
     let own = (is_read && action != Action::ReadCredential).then_some(name);
     let basic = seeing(principal.role);
     let actions = [Some(basic), own.filter(|own| *own != basic)];
@@ -52,7 +54,7 @@ pub(super) fn check<'a>(
     }))
 }
 
-/// The action that this role must be allowed on a tenant in order to see it.
+/// A caller with this role sees a tenant only if policies allow the returned action on that tenant.
 pub fn seeing(role: Role) -> &'static str {
     match role {
         Role::Service => Action::ResolveTenant.as_str(),
@@ -91,7 +93,7 @@ impl Visibility<'_> {
         actions.find_map(|action| policy_of(self.scope.decide_tenant(action, self.state, id)))
     }
 
-    /// A policy that hides some tenant, existing or deleted.
+    /// A policy that hides at least one tenant. Deleted tenants count too.
     pub fn hiding_any(&self) -> Option<Arc<str>> {
         let find = || {
             let mut all = self.state.tenants.keys().chain(self.state.tombstones.keys());
@@ -100,7 +102,7 @@ impl Visibility<'_> {
         self.any.get_or_init(find).clone()
     }
 
-    /// A cache key. While it is unchanged, a tenant's visibility changes only if that tenant does.
+    /// A cache key. As long as the key stays the same, a tenant's visibility changes only if the tenant itself changes.
     pub fn version(&self) -> (u64, Option<u64>) {
         (self.state.policy_rev, self.scope.sign_in_minutes())
     }

@@ -1,8 +1,8 @@
 //! Creates a join token for an admin when no admin can sign in to create one.
 //!
-//! The command generates the token, and writes its hash to the data folder, encrypted with the root key. The running
-//! node decrypts that request, commits an audit record and the token, and writes the result to the same folder. None of
-//! this is reachable over the network.
+//! The `admin-token` command generates the token. It then writes a request with the token's hash to the data folder,
+//! encrypted with the root key. The running node decrypts the request, commits an audit record and the token, and
+//! writes the result to the same folder. None of this is reachable over the network.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -35,7 +35,7 @@ use reeve_consensus::ReadConsistency;
 
 const REQUEST: &str = "admin-token.request";
 const RESULT: &str = "admin-token.result";
-/// Binds the ciphertext to this purpose.
+/// Binds the encrypted request to this purpose, so that data encrypted for another purpose is not accepted.
 const PURPOSE: &str = "recovery/admin_token/1";
 /// How long the token can be used.
 pub const TOKEN_TTL: Duration = Duration::from_secs(600);
@@ -61,7 +61,7 @@ struct Outcome {
     error: Option<String>,
 }
 
-/// Has the running node create a token for the admin `name`, and writes it to `out`.
+/// Asks the running node to create a token for the admin `name`, and writes the token to `out`.
 pub async fn create(config: &Config, name: &str, out: &Path, timeout: Duration) -> anyhow::Result<()> {
     let name = Name::parse(name).map_err(|error| anyhow!("--name: {error}"))?;
     check_replaceable(out)?;
@@ -95,7 +95,7 @@ pub async fn create(config: &Config, name: &str, out: &Path, timeout: Duration) 
         .with_context(|| format!("--out: cannot write {}", out.display()))
 }
 
-/// Only an earlier token may be overwritten.
+/// Fails if `out` exists and is anything other than a file that holds a join token.
 fn check_replaceable(out: &Path) -> anyhow::Result<()> {
     let is_token = || fs::read_to_string(out).is_ok_and(|text| JoinToken::parse(text.trim()).is_ok());
     match fs::symlink_metadata(out) {
@@ -206,8 +206,9 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         former: None,
         external: false,
     };
-    // A new leader stamps its first entries with the log's last time, not the current time. After a long outage, a
-    // token created with that time has already expired. So create it again until it is valid.
+    // A new leader gives its first entries the last timestamp in the log, not the current time. After a long outage,
+    // a token with that timestamp has already expired when it is created. So repeat the proposal until the token is
+    // valid.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
         let published = node.consensus.published();
@@ -217,7 +218,7 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         }
         sleep(NODE_POLL).await;
     }
-    bail!("this node's clock is ahead of the other nodes'; set the clocks and try again")
+    bail!("this node's clock is ahead of the other nodes' clocks; set the clocks and try again")
 }
 
 #[cfg(test)]
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_running_node_the_command_fails_and_leaves_nothing() {
+    async fn without_a_running_node_the_command_fails_and_leaves_no_files() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name| folder.path().join(name);
         let mut config = Config { cluster: "hospital".into(), data_dir: at("data"), ..Config::default() };

@@ -1,4 +1,4 @@
-//! Regains access after certificates have expired, for an operator who has a node's files and the root key.
+//! Lets an operator regain access after certificates have expired. The operator needs a node's files and the root key.
 
 pub mod admin_token;
 pub mod node_certificate;
@@ -21,7 +21,8 @@ fn unlock(config: &Config) -> anyhow::Result<(KeyRing, EnvelopeKey)> {
             data_dir.display()
         )
     })?;
-    // Require the node's own user, because the node could not read files that another user creates here.
+    // The command must run as the same OS user as the node. Otherwise the node could not read the files that the
+    // command creates here.
     ensure!(
         data_key.uid() == rustix::process::geteuid().as_raw(),
         "data_dir: {} belongs to user {uid}; run this as that user, for example with `sudo -u '#{uid}'`",

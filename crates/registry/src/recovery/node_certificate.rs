@@ -1,7 +1,9 @@
-//! Replaces the expired certificate of a stopped node, with the issuing key in its own data.
+//! Replaces the expired certificate of a stopped node. The new certificate is signed with the CA's issuing key, which
+//! is read from the node's own data.
 //!
-//! This must work without a quorum, because nodes with expired certificates cannot form one. The certificate is
-//! short-lived: the node exchanges it for an ordinary, audited one as soon as there is a leader.
+//! This must work without a quorum, because nodes with expired certificates cannot form a quorum. The new certificate
+//! is short-lived. As soon as there is a leader, the node exchanges it for an ordinary certificate, which is recorded
+//! in the audit log.
 
 use std::time::SystemTime;
 
@@ -13,7 +15,7 @@ use crate::authority::{issue_offline, renew};
 use crate::config::Config;
 use reeve_consensus::{SurvivingNode, read_survivor};
 
-const REJOIN: &str = "once the other nodes run, bring this one back with `rejoin --token-file`";
+const REJOIN: &str = "once the other nodes are running, bring this node back with `rejoin --token-file`";
 
 /// Writes a new certificate and key, and returns the node's id.
 pub fn renew(config: &Config) -> anyhow::Result<u64> {

@@ -1,4 +1,4 @@
-//! Reads a person's name, address and groups from the provider, and maps them to a role.
+//! Reads a person's name, e-mail address and groups from the identity provider, and maps them to a role.
 
 use reeve_domain::access::identity::profile::{self, Profile};
 use reeve_domain::access::identity::sso::{self, Person};
@@ -24,7 +24,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// Completes the claims of a verified ID token. Groups that cannot be fetched are an error, never "no groups".
+    /// Builds the account from a verified ID token, and fetches the claims that the token lacks. If the groups cannot
+    /// be fetched, this returns an error instead of assuming that the person has no groups.
     pub(super) async fn read(
         sso: &Sso,
         issuer: &Issuer,
@@ -60,8 +61,10 @@ impl Account {
         Ok(Account { groups_in_user_info, ..Account::of(sso, &claims) })
     }
 
-    /// Builds the account from user info, when a recheck has no ID token. Some providers list groups only in ID tokens.
-    /// With those, user info without groups does not show that the person has none, so it is an error.
+    /// Builds the account from user info. This is used when a session is rechecked and the provider sends no ID token.
+    ///
+    /// Some providers list groups only in ID tokens. With such a provider, user info without groups does not prove
+    /// that the person has no groups. If the role cannot be determined for that reason, this returns an error.
     pub(super) fn of_user_info(
         sso: &Sso,
         claims: &Value,
@@ -91,7 +94,7 @@ impl Account {
             display_name: first(&[text("name"), &full_name, text(&sso.name_claim)]),
             email: emails.into_iter().find(|email| profile::is_email(email)).unwrap_or_default(),
         };
-        // Providers leave the claim out for a person in no group.
+        // Providers omit the groups claim if the person belongs to no group.
         let groups = claim(claims, &sso.groups_claim).map_or(Ok(Vec::new()), id_token::groups);
         let verified = is_true(&claims["email_verified"]).then(|| text("email"));
         let role = match &groups {
@@ -120,8 +123,9 @@ fn is_true(value: &Value) -> bool {
     *value == true || *value == "true"
 }
 
-/// Adds what the ID token lacks. `email` and `email_verified` are always taken together, so that one source cannot
-/// vouch for the other's address.
+/// Copies the claims that the ID token lacks from the user info (`more`). `email` and `email_verified` are always
+/// copied together. Otherwise `email_verified` from one source could mark an address from the other source as
+/// verified.
 fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
     for name in [sso.groups_claim.as_str(), &sso.name_claim, "name", "given_name", "family_name"] {
         if let (None, Some(value), false) = (claim(claims, name), claim(more, name), name == "email") {
@@ -146,9 +150,11 @@ pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Val
     }
 }
 
-/// Entra ID leaves the groups out of a token if there are more than 200. Microsoft Graph lists them, at the host of the
-/// userinfo endpoint. The ID token has a link to the list, but that link is not followed, so that the access token is
-/// sent to no other host.
+/// Fetches the person's groups from Microsoft Graph. Entra ID leaves the groups out of a token if there are more than
+/// 200.
+///
+/// The request goes to the host of the userinfo endpoint. The ID token also has a link to the list of groups, but
+/// following that link could send the access token to another host.
 async fn graph_groups(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
     let failed = |cause: String| {
         Error::Rejected(format!(

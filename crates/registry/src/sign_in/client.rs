@@ -1,4 +1,4 @@
-//! Reeve's clients at the identity provider, and how they authenticate.
+//! The OAuth clients that are registered for Reeve at the identity provider, and how they authenticate.
 
 use std::path::Path;
 

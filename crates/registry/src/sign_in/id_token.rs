@@ -12,13 +12,14 @@ use serde_json::Value;
 use super::Error;
 use crate::config::Sso;
 
-/// How far the provider's clock may differ.
+/// How far the provider's clock may differ from this node's clock.
 const LEEWAY_S: u64 = 60;
 const GROUPS_MAX: usize = 1_000;
 const GROUP_BYTES_MAX: usize = 256;
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
-/// Returns the claims. `keys` is the provider's JWKS document, and `nonce` the one that the flow sent.
+/// Verifies an ID token, and returns its claims. `keys` is the provider's JWKS document. `nonce` is the nonce that
+/// Reeve sent when the sign-in began.
 pub(super) fn verify(
     token: &str,
     keys: &Value,
@@ -57,7 +58,8 @@ pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logo
     }
 }
 
-/// Checks a JWT's signature, issuer, audience and times. The error completes a sentence about the token.
+/// Checks a JWT's signature, issuer, audience and times. The error is a phrase such as "has expired", which the caller
+/// appends to the token's name.
 pub(super) fn verified_claims(
     token: &str,
     keys: &Value,
@@ -114,14 +116,16 @@ pub(super) fn signing_key(keys: &Value, id: Option<&str>) -> Option<DecodingKey>
         .find_map(|key| DecodingKey::from_jwk(&key).ok())
 }
 
-/// A claim by its name, or else by its dotted path. A key on the path may have dots too, as a client id does.
+/// Looks up the claim `name`. If there is no such claim, treats `name` as a dotted path into nested objects. A key on
+/// the path, such as a client id, may itself contain dots.
 pub(super) fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     let nested =
         || name.match_indices('.').find_map(|(dot, _)| claim(claims.get(&name[..dot])?, &name[dot + 1..]));
     claims.get(name).filter(|value| !value.is_null()).or_else(nested)
 }
 
-/// The groups in a claim, sorted. An invalid group is an error: skipping it could evade a policy on that group.
+/// The groups in a claim, sorted. An invalid group name is an error. If the group were skipped instead, the person
+/// could evade a policy that applies to that group.
 pub(super) fn groups(claim: &Value) -> Result<Vec<String>, Error> {
     let listed = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
     let name = |group: &Value| {
@@ -150,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_found_by_name_or_path_and_none_is_skipped() {
+    fn the_groups_claim_is_found_by_name_or_path_and_invalid_groups_are_refused() {
         let claims = json!({
             "https://id.example/groups": "dba",
             "realm": {"roles": ["b", "a", "b"]},

@@ -22,7 +22,8 @@ pub(super) struct Issuer {
     url: Url,
 }
 
-/// Whether this is an https URL without a query, or such an http URL on loopback.
+/// Whether this URL is valid for an issuer. It must use https, or http on a loopback host. It must not have a query, a
+/// fragment or a password.
 pub fn is_valid_url(issuer: &str) -> bool {
     Url::parse(issuer).is_ok_and(|url| {
         (url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url.host())))
@@ -53,13 +54,14 @@ impl Issuer {
         self.discovery[list].as_array().is_some_and(|all| all.iter().any(|one| one == value))
     }
 
-    /// Its JWKS document.
+    /// Fetches the issuer's JWKS document.
     pub async fn keys(&self) -> Result<Value, Error> {
         let url = self.endpoint("jwks_uri")?;
         send(&url, self.client.get(url.clone())).await
     }
 
-    /// An endpoint from the discovery document. It may use plain HTTP only on loopback, and only if the issuer does.
+    /// An endpoint from the discovery document. The endpoint may use plain HTTP only if it is on a loopback host and
+    /// the issuer's own URL also uses plain HTTP.
     pub fn endpoint(&self, key: &str) -> Result<Url, Error> {
         let url = self.discovery[key].as_str().and_then(|url| Url::parse(url).ok());
         let is_local = |url: &Url| url.scheme() == self.url.scheme() && is_loopback(url.host());
@@ -68,7 +70,7 @@ impl Issuer {
     }
 }
 
-/// Returns the JSON of a success, or of an OAuth error.
+/// Sends the request, and returns the JSON body if the response is a success or an OAuth error.
 pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Error> {
     let failed = |error: reqwest::Error| unavailable(RequestError::new(url, &error));
     let mut response = request
@@ -92,7 +94,7 @@ pub(super) async fn send(url: &Url, request: RequestBuilder) -> Result<Value, Er
     answer.filter(is_usable).ok_or_else(unusable)
 }
 
-/// The error in an answer, with its description. Microsoft Graph nests both.
+/// The error code and description in a response. Microsoft Graph nests both in an `error` object.
 pub(super) fn error_in(answer: &Value) -> Option<String> {
     let error = &answer["error"];
     let code = error.as_str().or(error["code"].as_str())?;
@@ -100,7 +102,7 @@ pub(super) fn error_in(answer: &Value) -> Option<String> {
     Some(describe(code, description.unwrap_or_default()))
 }
 
-/// A provider's error as one line. Entra ID's descriptions have several.
+/// Formats a provider's error as one line. Entra ID sends descriptions that span several lines.
 pub fn describe(code: &str, description: &str) -> String {
     let line = printable(&format!("{code}: {description}"), DESCRIPTION_BYTES_MAX);
     line.trim_matches([':', ' ', '.']).to_owned()

@@ -1,4 +1,5 @@
-//! What a node needs to sign people in: its settings, the identity provider, and when it last saw each session in use.
+//! Signs people in through the identity provider. Also holds a node's sign-in settings, and the time when the node
+//! last saw each session in use.
 
 pub mod account;
 mod client;
@@ -21,11 +22,11 @@ use crate::config::{Access, Sso};
 pub struct SignIns {
     pub sso: Sso,
     pub limits: Limits,
-    /// Where browsers reach this node, without a trailing slash. None if it has no web listener.
+    /// The URL at which browsers reach this node, without a trailing slash. `None` if the node has no web listener.
     pub web_url: Option<String>,
     pub workloads: workload::Verifier,
-    /// When this node last saw each session in use. The Raft log records a session's use only occasionally, and never
-    /// without a quorum.
+    /// When this node last saw each session in use. The node tracks this itself, because the Raft log records a
+    /// session's use only occasionally, and cannot record it without a quorum.
     last_used: Mutex<HashMap<SessionId, Stamp>>,
 }
 

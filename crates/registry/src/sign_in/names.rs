@@ -6,8 +6,8 @@ use reeve_domain::State;
 use reeve_domain::access::identity::profile;
 use unicode_normalization::UnicodeNormalization;
 
-/// The principals whose id, user name, full name or address is `text`. If there are none, those whose full name
-/// contains every word of `text`.
+/// Returns the principals whose id, user name, full name or e-mail address is `text`. If there is no exact match,
+/// returns the principals whose full name contains every word of `text`.
 pub fn find(state: &State, text: &str) -> BTreeSet<String> {
     let wanted = fold(text);
     if wanted.is_empty() {
@@ -43,7 +43,8 @@ fn fold(text: &str) -> String {
     text.trim().nfkd().flat_map(char::to_lowercase).collect()
 }
 
-/// Ignores accents and word order. A non-Latin word may match part of the name, since some scripts have no spaces.
+/// Whether `name` contains every word of `wanted`, ignoring accents and word order. A non-Latin word may match any
+/// part of the name, because some writing systems have no spaces.
 fn has_words(name: &str, wanted: &str) -> bool {
     let plain = |text: &str| {
         let text = fold(text).replace(|c| matches!(c, '\u{300}'..='\u{36f}'), "");

@@ -1,7 +1,8 @@
 //! A client of the OpenID Connect provider: the device flow (RFC 8628), and the code flow with PKCE (RFC 7636).
 //!
-//! The node fetches each ID token itself, so no caller can present one. It caches nothing: sign-ins are rare, and a key
-//! that the provider adds or withdraws takes effect at once.
+//! The node fetches each ID token from the provider itself, and never accepts an ID token from a caller. Sign-ins are
+//! rare, so the node caches nothing. When the provider adds or withdraws a signing key, the change therefore takes
+//! effect at once.
 
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ use super::issuer::{Issuer, error_in};
 use super::{Error, id_token, refused, unavailable};
 use crate::config::Sso;
 
-/// The longest code or URL that is passed on from the provider.
+/// The maximum length of a code or URL that the node passes on from the provider.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
-/// The prefix of a device flow's secret that has the form `pkce.VERIFIER.DEVICE_CODE`.
+/// If a device flow uses PKCE, its secret starts with this prefix and has the form `pkce.VERIFIER.DEVICE_CODE`.
 const WITH_VERIFIER: &str = "pkce.";
 
 /// A provider whose discovery document was just read.
@@ -45,11 +46,11 @@ pub struct Confirmed {
     pub refresh_token: Option<Zeroizing<String>>,
 }
 
-/// The answer to a refresh token that the provider accepted.
+/// The result of a refresh, when the provider accepted the refresh token.
 pub struct Refreshed {
     /// The new refresh token, if the provider issued one. It must be stored even if the account could not be read.
     pub refresh_token: Option<Zeroizing<String>>,
-    /// An error if the provider did not return the person's claims.
+    /// The person's account, or an error if the provider did not return the person's claims.
     pub account: Result<Account, Error>,
 }
 
@@ -69,7 +70,8 @@ pub enum DevicePoll {
     Approved(Box<Confirmed>),
 }
 
-/// The values of one code flow. All derive from a secret in the browser's cookie, so any node can finish the flow.
+/// One authorization code flow. Its state, nonce and PKCE verifier are derived from a secret in the browser's cookie,
+/// so any node can finish the flow.
 pub struct CodeFlow<'a> {
     pub secret: &'a str,
     pub redirect_uri: String,
@@ -92,7 +94,8 @@ impl<'a> Provider<'a> {
         Ok(Provider { sso, issuer })
     }
 
-    /// `verifier` is a random text for PKCE. It travels in the flow's secret, so any node can finish the flow.
+    /// Starts a device flow. `verifier` is a random string for PKCE. It becomes part of the secret that the client
+    /// sends with each poll, so any node can finish the flow.
     pub async fn start_device(&self, verifier: Option<&str>) -> Result<DeviceCode, Error> {
         let uses_pkce =
             self.sso.device_pkce && self.issuer.supports("code_challenge_methods_supported", "S256");
@@ -169,7 +172,8 @@ impl<'a> Provider<'a> {
         self.confirm(&client, &answer, Some(nonce.as_str())).await
     }
 
-    /// Rechecks a session's person with the provider. `Error::Refused` means that the session must end.
+    /// Asks the provider to confirm again the person who owns a session. `Error::Refused` means that the session must
+    /// end.
     pub async fn refresh(
         &self,
         kind: Kind,
@@ -224,7 +228,8 @@ impl<'a> Provider<'a> {
     }
 }
 
-/// Separates the token endpoint's errors about the person from those about Reeve's client.
+/// Fails if the token endpoint returned an error. An error about the person becomes `Error::Refused`, and an error
+/// about Reeve's client becomes `Error::Rejected`.
 fn check_granted(answer: &Value) -> Result<(), Error> {
     let Some(error) = error_in(answer) else {
         return Ok(());
@@ -255,7 +260,7 @@ fn refresh_token(answer: &Value) -> Option<Zeroizing<String>> {
     token.map(|token| Zeroizing::new(token.to_owned()))
 }
 
-/// A string of an answer, if it is safe to print on a terminal.
+/// The string field `key` of a response, if its value is safe to print on a terminal.
 fn text(answer: &Value, key: &str) -> Option<String> {
     let found = answer[key].as_str()?;
     convert::line(key, found, TEXT_BYTES_MAX).ok().map(|()| found.to_owned())

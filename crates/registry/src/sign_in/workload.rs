@@ -1,4 +1,4 @@
-//! Verifies the OIDC tokens with which replicas enroll.
+//! Verifies the OIDC tokens that a service's replicas present when they enroll.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,8 @@ use url::Url;
 use super::issuer::Issuer;
 use super::{Error, id_token, unavailable};
 
-/// How long the result of a key fetch is cached, even a failure, so that replicas starting together cause one request.
+/// How long the result of fetching an issuer's keys is cached. Failures are cached too. Replicas that start together
+/// then cause only one fetch.
 const KEYS_KEPT: Duration = Duration::from_secs(5);
 
 /// A shared fetch, which yields its result and the time when it finished.

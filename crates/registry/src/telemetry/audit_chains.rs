@@ -20,7 +20,8 @@ const FIRST: Duration = Duration::from_secs(60);
 const EVERY: Duration = Duration::from_secs(12 * 3600);
 /// The pause after a check that could not read the archive, for example during a backfill.
 const AGAIN: Duration = Duration::from_secs(300);
-/// The revisions read at once, in about a millisecond. With `REST` between chunks, a million take two minutes.
+/// The number of revisions that are read at once. Reading one chunk takes about a millisecond. With a pause of `REST`
+/// between chunks, a million revisions take two minutes.
 const CHUNK: usize = 64;
 const REST: Duration = Duration::from_millis(5);
 
@@ -36,7 +37,7 @@ enum ChainError {
     Unread(#[from] ArchiveError),
 }
 
-/// Checks twice a day.
+/// Checks the audit chains twice a day.
 pub(super) async fn run(node: NodeContext) {
     let mut pause = FIRST;
     loop {
@@ -65,8 +66,9 @@ pub(super) async fn run(node: NodeContext) {
     }
 }
 
-/// Verifies all chains up to `heads`. It reads in revision order, because a shard's records are spread over many
-/// blocks, and reading shard by shard would decrypt each block once per record.
+/// Verifies all chains up to `heads`. It reads the archive in revision order, not shard by shard. A shard's records
+/// are spread over many encrypted blocks, so reading shard by shard would decrypt a block again for each of its
+/// records.
 ///
 /// `furthest` is the highest revision that any check has reached. It never decreases.
 async fn check(
@@ -142,7 +144,7 @@ mod tests {
         }
     }
 
-    /// One record for each revision, rotating through three shards, and the shards' heads.
+    /// Returns one record for each revision, and the head of each shard. The records go to three shards in rotation.
     fn chains(length: u64) -> (Vec<Record>, Heads) {
         let mut heads = Heads::new();
         let record = |revision: u64| {
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_head_without_records_and_records_without_a_head_are_found() {
+    async fn a_chain_is_broken_if_it_lacks_its_records_or_its_head() {
         let (records, heads) = chains(300);
         let more = heads.update("c".into(), heads["a"]);
         for (heads, odd) in [(more, "c"), (heads.without("b"), "b")] {

@@ -1,4 +1,5 @@
-//! What the scheduled verification of the audit stores has found. Every node exports it from State.
+//! Metrics for the results of the scheduled verification of the audit stores. The results are in State, so every node
+//! exports these metrics.
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

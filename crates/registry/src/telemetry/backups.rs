@@ -25,7 +25,7 @@ pub struct BackupMetrics {
     pub(super) wal_up_to_date: GaugeTable<1>,
 }
 
-/// The tenants of one group.
+/// The totals over all tenants of one group.
 #[derive(Default)]
 struct Totals {
     missing: i64,
@@ -124,7 +124,7 @@ fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
     groups
 }
 
-/// Includes the backups of deleted tenants.
+/// The total size of the backups in each store, including the backups of deleted tenants.
 fn stored_bytes(state: &State) -> BTreeMap<Labels<1>, i64> {
     let mut stores: BTreeMap<&Name, u64> = state.backup_stores.keys().map(|name| (name, 0)).collect();
     for backup in state.backups.values().flat_map(|catalog| &catalog.backups) {

@@ -12,7 +12,7 @@ use tracing::warn;
 use super::{Metrics, seconds};
 
 const EVERY: Duration = Duration::from_secs(15);
-/// Each part, and its folder.
+/// The parts of the data directory, as pairs of metric label and folder name.
 const PARTS: [(&str, &str); 3] = [("log", "wal"), ("snapshots", "snapshots"), ("archive", "archive")];
 
 /// Measures the data directory periodically.
@@ -50,7 +50,7 @@ pub(super) fn measure(metrics: &Metrics, data_dir: &Path) -> io::Result<()> {
 #[derive(Default)]
 struct DirUsage {
     bytes: u64,
-    /// When the newest file was written, ignoring unfinished ones.
+    /// When the newest file was written. Unfinished `.tmp` files are ignored.
     newest: Option<SystemTime>,
 }
 

@@ -1,5 +1,5 @@
-//! Computes quantiles of the most recent flush durations. The Prometheus histogram cannot provide them, because it
-//! covers the whole uptime.
+//! Computes quantiles of how long the most recent Raft log flushes took. The Prometheus histogram cannot provide these
+//! quantiles, because it covers all flushes since the node started.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,7 +7,8 @@ use std::time::Duration;
 /// The number of durations kept.
 const KEPT: usize = 1024;
 
-/// A ring buffer of durations. It is lock-free, because the log's thread writes it. 0 marks an empty slot.
+/// A ring buffer of durations, in which 0 marks an empty slot. The thread that flushes the Raft log writes to the
+/// buffer. The buffer is lock-free, so it never blocks that thread.
 pub struct RecentFlushes {
     next: AtomicUsize,
     micros: Box<[AtomicU32]>,

@@ -1,4 +1,5 @@
-//! A labelled gauge whose series are added and removed, such as one per tenant state, peer or agent.
+//! A labelled gauge whose series are added and removed at run time. For example, a gauge may have one series for each
+//! tenant state, peer or agent. A series is called a row here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

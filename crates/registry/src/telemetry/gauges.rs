@@ -100,7 +100,8 @@ struct LastSample {
 impl LastSample {
     fn group(&mut self, ctx: &NodeContext, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&ctx.metrics, ctx.node_id.0);
-        // A node remembers a lost leader until it learns of a new one, so also require recent contact with a quorum.
+        // `status.leader` keeps naming a lost leader until this node learns of a new leader. So `raft_has_leader`
+        // also requires recent contact with a quorum.
         let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
         metrics.raft_has_leader.set(i64::from(status.leader.is_some() && has_recent_contact));
@@ -131,7 +132,8 @@ impl LastSample {
         metrics.raft_clock_offset_seconds.show(offsets(ctx.consensus.clock_offsets()));
     }
 
-    /// Records the durations of operations that ended since the last tick. Only the leader does, so each counts once.
+    /// Records the durations of operations that ended since the last tick. Only the leader records them, so that each
+    /// operation is counted once.
     fn endings(&mut self, metrics: &Metrics, state: &State) {
         let before = self.revision.replace(state.revision);
         let Some(before) = before.filter(|_| self.leads_since.is_some()) else {
@@ -146,7 +148,7 @@ impl LastSample {
     }
 }
 
-/// When damage was last found in each part.
+/// When damage was last found in each part of the data directory.
 fn damage(node: &NodeContext) -> Rows<1> {
     let lists = [node.archive.damages(), node.consensus.damages()];
     let parts = DataDirPart::ALL.map(|part| {
@@ -163,14 +165,15 @@ fn lags(status: &RaftStatus, me: u64) -> Rows<1> {
     }
     let peers = status.nodes.iter().filter(|node| node.id != me && node.role != NodeRole::Joining);
     let lag = peers.map(|node| {
-        // Assume that a node that has not responded to this leader yet lacks the whole log.
+        // If a node has not responded to this leader yet, assume that it lacks the entire log.
         let lacks = status.last_index.saturating_sub(node.matched_index.unwrap_or(0));
         ([("peer", node.id.to_string())], lacks as i64)
     });
     lag.collect()
 }
 
-/// The seconds since each other voter last responded. If one never has, the seconds since this node became leader.
+/// For every other voter, the seconds since it last responded. If a voter has never responded, its value is the
+/// seconds since this node became leader.
 fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
     let voters = status.nodes.iter().filter(|node| node.id != me && node.role == NodeRole::Follower);
     let silence = voters.map(|node| {
@@ -180,7 +183,7 @@ fn silences(status: &RaftStatus, me: u64, leads_for: Duration) -> Rows<1> {
     silence.collect()
 }
 
-/// How far each voter's clock is off, in seconds.
+/// How far each voter's clock is ahead of the median clock, in seconds.
 fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
     let row = |(peer, ms): (u64, i64)| ([("peer", peer.to_string())], ms / 1_000);
     clocks.into_iter().map(row).collect()
@@ -343,7 +346,8 @@ fn status_of(operation: &Operation) -> &'static str {
     }
 }
 
-/// The time of each agent's last heartbeat. For an agent without one, the time when this node became leader.
+/// The time of each agent's last heartbeat. If an agent has sent no heartbeat since this node became leader, the time
+/// of the election is used instead.
 fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let members = state.groups.values().flat_map(|group| &group.members);
     last_times(members.map(|member| &member.name), since, |agent| {
@@ -351,7 +355,8 @@ fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> 
     })
 }
 
-/// Like `heartbeats`, for when each primary last completed a round of isolation checks. Standbys run none.
+/// Like `heartbeats`, but returns the time when each primary last completed a round of isolation checks. Standbys do
+/// not run these checks.
 fn audits(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
     let primaries = state.groups.values().map(|group| &group.primary);
     last_times(primaries, since, |agent| liveness.agents.get(agent)?.audited)

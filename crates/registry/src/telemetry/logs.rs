@@ -1,4 +1,4 @@
-//! Log lines on standard error, as text or as JSON.
+//! Sets up logging to standard error, as text or as JSON.
 
 use tracing_subscriber::EnvFilter;
 
@@ -22,9 +22,10 @@ mod tests {
 
     use super::*;
 
-    /// The Raft log's library would otherwise log every flush once the log spans more than one file.
+    /// Without the filter, the `raft_log` crate would print a line for every flush once the Raft log spans more than
+    /// one file.
     #[test]
-    fn the_default_filter_hides_per_change_logs_of_libraries() {
+    fn the_default_filter_hides_the_raft_log_crates_info_lines() {
         let filter = EnvFilter::builder().parse(Logs::default().filter).unwrap();
         let lines = tracing_subscriber::fmt().with_env_filter(filter).finish();
         tracing::subscriber::with_default(lines, || {

@@ -21,7 +21,8 @@ use crate::telemetry::streams::StreamMetrics;
 use crate::telemetry::webhooks::WebhookMetrics;
 use reeve_consensus::{Committed, TimedEvent, Unavailable};
 
-/// Buckets from 0.1 ms to 10 s. Each alert threshold is a bucket boundary, so that quantiles compare exactly with it.
+/// Buckets from 0.1 ms to 10 s. Each alert threshold is also a bucket boundary, so that the buckets show exactly
+/// whether a quantile exceeds the threshold.
 const CALL_SECONDS: [f64; 13] =
     [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
 const DISK_SECONDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
@@ -42,9 +43,9 @@ const AUTH_REASONS: [&str; 6] = [
 /// A method and how its call ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RpcCall {
-    /// `reeve.v1.TenantService/CreateTenant`
+    /// The full name of the gRPC method, such as `reeve.v1.TenantService/CreateTenant`.
     pub rpc_method: &'static str,
-    /// `OK`, `NOT_FOUND`, …
+    /// The gRPC status code, such as `OK` or `NOT_FOUND`.
     pub rpc_response_status_code: &'static str,
 }
 
@@ -135,7 +136,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers all metrics at zero. A labelled series may appear only with its first value.
+    /// Registers all metrics at zero. Some labelled series are not exported until their first value is recorded.
     pub fn new(node_id: u64, cluster: &str) -> Metrics {
         let mut registry = Registry::with_prefix("reeve");
         let to = &mut registry;
@@ -400,7 +401,8 @@ impl Metrics {
         self.calls.get_or_create(&call).observe(took.as_secs_f64());
     }
 
-    /// Counts a proposal. Records its duration only if it was decided, since a timeout only reflects the limit.
+    /// Counts a proposal. Records its duration only if it was committed. The duration of a proposal that timed out
+    /// would only show the length of the timeout.
     pub fn proposed(&self, answer: &Result<Committed, Unavailable>, took: Duration) {
         let result = match answer {
             Ok(committed) if committed.outcome.is_ok() => "applied",

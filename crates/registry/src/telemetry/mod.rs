@@ -1,4 +1,4 @@
-//! What operators see of a node: log lines and metrics.
+//! A node's logging and metrics.
 //!
 //! ```text
 //! calls, proposals, flushes ─► counters, histograms ─┐

@@ -1,4 +1,5 @@
-//! The metrics of groups with standbys. Only the leader knows members' reports, so only it exports the gauges.
+//! The metrics of groups with standbys. Only the leader has the members' reports, so other nodes do not export the
+//! gauges that are computed from those reports.
 
 use std::collections::BTreeMap;
 
@@ -109,8 +110,8 @@ impl ReplicationMetrics {
             if replication.has_primary() && failover::is_expected(group, &replication, now) {
                 can_fail_over.insert([of_group()], i64::from(shown.can_fail_over));
             }
-            // Slots and lag are known only if the primary has reported: it owns the slots, and lag is measured against
-            // its WAL position.
+            // Slots and lag are known only if the primary has reported. The replication slots are on the primary, and
+            // lag is measured against the primary's WAL position.
             let is_reported = shown.members.iter().any(|m| m.role() == MemberRole::Primary);
             for member in shown.members.iter().filter(|m| m.name != group.primary.as_str()) {
                 let labels = || [of_group(), ("agent", member.name.clone())];

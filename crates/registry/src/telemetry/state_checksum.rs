@@ -1,4 +1,4 @@
-//! Exports part of the hash of State, so that nodes can be compared from outside.
+//! Exports part of the hash of State as a metric, so that monitoring can compare the nodes' states.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,7 +44,8 @@ pub(super) async fn run(node: NodeContext) {
     }
 }
 
-/// The first 48 bits of the State's hash. A Prometheus sample holds only 53 bits exactly.
+/// The first 48 bits of the State's hash. The hash is truncated because a Prometheus sample is an `f64`, which
+/// represents integers exactly only up to 53 bits.
 fn of(published: &Arc<PublishedState>) -> i64 {
     let hash = published.state.hash_in_pieces(threads::give_way);
     hash[..6].iter().fold(0, |sum, byte| sum << 8 | i64::from(*byte))

@@ -1,4 +1,4 @@
-//! The metrics of change streams. Only the leader has the agents' reports, so only it exports them.
+//! The metrics of change streams. Only the leader has the agents' reports, so other nodes do not export these metrics.
 
 use std::collections::BTreeMap;
 

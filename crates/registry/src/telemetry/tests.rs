@@ -34,7 +34,8 @@ fn alert_rules_use_only_metrics_that_exist() {
 fn every_alert_has_a_runbook_and_every_runbook_an_alert() {
     let rules = rules();
     let ruled = after(&rules, "- alert: ");
-    // Combine Prometheus' alerts with the registry's own. Some alerts exist in both.
+    // Combine the alerts in the Prometheus rules with the alerts that the registry raises itself. Some alerts are in
+    // both sets.
     let own = Kind::ALL.iter().map(|kind| kind.name().to_owned());
     let alerts: BTreeSet<String> = ruled.iter().cloned().chain(own).collect();
     let index = read("docs/runbooks/README.md");
@@ -140,7 +141,7 @@ fn clients() -> BTreeSet<String> {
     names_with_prefix(listed, "reeve_")
 }
 
-/// A page with at least one value of each metric.
+/// The text of a `/metrics` page that has at least one value for each metric.
 fn page() -> String {
     let metrics = Metrics::new(3, "hospital");
     let one = |name, value: &str| [([(name, value.to_owned())], 1)].into();
@@ -253,7 +254,7 @@ struct Family {
 }
 
 impl Family {
-    /// Its line in docs/reference/metrics.md.
+    /// This metric's table row in docs/reference/metrics.md.
     fn row(&self, name: &str) -> String {
         let labels: Vec<_> = self.labels.iter().map(|label| format!("`{label}`")).collect();
         let name = match self.kind.as_str() {
@@ -295,7 +296,7 @@ fn families(page: &str) -> BTreeMap<String, Family> {
     found
 }
 
-/// The names that a query can ask for.
+/// The metric names that a Prometheus query can use, including suffixes such as `_total` and `_bucket`.
 fn exported() -> BTreeSet<String> {
     let named = |(name, family): (String, Family)| match family.kind.as_str() {
         "histogram" => vec![format!("{name}_bucket"), format!("{name}_sum"), format!("{name}_count"), name],

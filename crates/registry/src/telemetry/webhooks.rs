@@ -1,4 +1,4 @@
-//! The metrics of webhooks. Only the leader delivers events, so only it exports the gauges.
+//! The metrics of webhooks. Only the leader delivers events, so other nodes do not export the gauges.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Keeps the tenants sorted by slug, display name and age, and finds those whose names contain some words.
+//! Keeps the tenants sorted by slug, display name and age, and finds the tenants that match given search words.
 //!
 //! The index is not replicated. A node builds it for the first sorted listing, and then applies only the changes.
 
@@ -83,7 +83,8 @@ struct IndexedTenant {
 }
 
 impl TenantIndex {
-    /// The tenants that contain all the folded words and follow the sort key `after`.
+    /// Finds the tenants whose searchable text contains all of `words`, starting after the sort key `after`. The words
+    /// must already be normalized with `fold`.
     pub(crate) fn find<'a>(
         &self,
         tenants: &Tenants,
@@ -122,7 +123,8 @@ impl Found<'_> {
 }
 
 impl SortOrder {
-    /// Each key ends with the id, because a slug can pass from one tenant to another between two calls.
+    /// The tenant's sort key in this order. Each key ends with the tenant's id, so that two tenants never have the
+    /// same key. Even a slug is not enough, because it can pass to another tenant between two pages of a listing.
     pub(crate) fn key(self, tenant: &Tenant) -> String {
         let id = &tenant.id;
         match self {
@@ -225,7 +227,7 @@ fn searchable_text(tenant: &Tenant) -> String {
     fold(&parts.join("\n"))
 }
 
-/// Lower case without accents, whether they are part of a letter or follow it as combining marks.
+/// Converts text to lower case and removes accents. It handles both precomposed letters and combining marks.
 pub(crate) fn fold(text: &str) -> String {
     let without_accent = |letter: char| {
         if letter.is_ascii() {

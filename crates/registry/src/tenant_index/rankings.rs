@@ -11,7 +11,7 @@ use reeve_domain::monitoring::top_tenants::By;
 const SHARED_FOR: Duration = Duration::from_secs(2);
 /// A ranking is forgotten when no page has used it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(15 * 60);
-/// The most ids in all rankings together. The least recently used ranking is evicted first.
+/// The maximum number of tenant ids in all rankings together. The least recently used ranking is evicted first.
 const IDS_MAX: usize = 2_000_000;
 
 /// All tenants at one moment, the highest load first.
@@ -29,7 +29,8 @@ pub(crate) struct Ranking {
 pub(crate) struct Rankings(Mutex<Vec<(Instant, Arc<Ranking>)>>);
 
 impl Rankings {
-    /// The ranking for a first page: a very recent one, or else the one that `rank` makes.
+    /// The ranking for the first page of a listing. Reuses a ranking that is younger than `SHARED_FOR`, or else calls
+    /// `rank` to make a new ranking.
     pub(crate) fn current(&self, by: By, now: Instant, rank: impl FnOnce() -> Vec<TenantId>) -> Arc<Ranking> {
         let is_recent = |ranking: &Ranking| ranking.by == by && now.duration_since(ranking.made) < SHARED_FOR;
         if let Some(recent) = self.find(now, is_recent) {

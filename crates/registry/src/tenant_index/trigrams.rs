@@ -5,12 +5,12 @@ use std::hash::Hash;
 
 type Trigram = [u8; 3];
 
-/// Texts by key. Adding a text appends a slot, and removing one leaves a gap. The index is rebuilt when over half of
-/// the slots are gaps.
+/// An index of texts, each stored under a key. Adding a text appends a slot, and removing a text leaves its slot
+/// empty. The index is rebuilt when over half of the slots are empty.
 pub(super) struct Trigrams<K, T> {
     slots: Vec<Option<T>>,
     slot_of: HashMap<K, u32>,
-    /// The slots whose text has this trigram, each once.
+    /// For each trigram, the slots whose text contains it. No slot is listed twice.
     slots_with: HashMap<Trigram, Vec<u32>>,
 }
 
@@ -32,7 +32,7 @@ impl<K: Eq + Hash, T: AsRef<str>> Trigrams<K, T> {
         Some(rarest.iter().filter_map(|slot| self.slots[*slot as usize].as_ref()))
     }
 
-    /// Adds a text, or replaces the one of this key.
+    /// Adds a text. If the key already has a text, replaces that text.
     pub(super) fn insert(&mut self, key: K, value: T) {
         if let Some(slot) = self.slot_of.get(&key)
             && let Some(old) = &mut self.slots[*slot as usize]

@@ -75,11 +75,13 @@ impl WatchHub {
         }
     }
 
-    /// Empties the window and restarts it after `revision`, because a snapshot has replaced the changes up to there.
+    /// Empties the window and restarts it after `revision`. Call this when a snapshot has replaced all changes up to
+    /// that revision.
     pub fn restart_after(&self, revision: Revision) {
         let former = std::mem::replace(&mut *self.window.write(), Window::beginning_after(revision));
         self.head.send_replace(revision);
-        // Free the old window elsewhere: it can hold 100,000 changes, and this thread also handles votes and appends.
+        // Free the old window on another thread. The window can hold 100,000 changes, and freeing them here would
+        // delay the Raft votes and appends that this thread also handles.
         tokio::task::spawn_blocking(move || drop(former));
     }
 

@@ -11,9 +11,10 @@ use tokio::sync::watch;
 
 use super::window::{Batch, Window};
 
-/// How many revisions a stream that was up to date may fall behind before it ends with `Lagged`.
+/// Once a stream has caught up, it may fall behind by this many revisions. If it falls further behind, it ends with
+/// `Lagged`.
 pub const QUEUE_MAX: usize = 1_024;
-/// The most batches copied while the window is locked.
+/// At most this many batches are copied each time the window is locked.
 const TAKE_MAX: usize = 256;
 
 /// What a stream yields.
@@ -66,7 +67,7 @@ impl Subscription {
         }
     }
 
-    /// Converts it to a `Stream`, for a response body.
+    /// Converts the subscription to a `Stream`, for use as a response body.
     pub fn into_stream(self) -> impl Stream<Item = WatchItem> + Send {
         futures::stream::unfold(self, |mut own| async move {
             let item = pin!(own.next()).await?;

@@ -39,7 +39,7 @@ async fn a_stream_that_starts_at_a_future_revision_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_slow_consumers_stream_ends_with_a_resume_point() {
+async fn the_stream_of_a_slow_consumer_ends_with_a_resume_point() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
@@ -111,7 +111,8 @@ async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
     assert_eq!(encoded, 2);
 }
 
-/// Watch bugs that etcd had. Each test names the etcd issue that reported the bug.
+/// Checks that Reeve does not repeat bugs that etcd's watches had. Each test names the etcd issue that reported the
+/// bug.
 mod as_etcd_did {
     use reeve_domain::TenantId;
 
@@ -137,7 +138,7 @@ mod as_etcd_did {
         assert_eq!(revision(&mut hub.watch(Revision(2)).unwrap()).await, 3);
     }
 
-    /// etcd 19179: a watch that started exactly at the compacted revision.
+    /// etcd 19179: the bug affected a watch that started exactly at the compacted revision.
     #[tokio::test]
     async fn a_start_at_the_last_compacted_revision_misses_nothing() {
         let hub = WatchHub::default();

@@ -1,4 +1,5 @@
-//! The most recent revisions, in order, each encoded once for all watchers that may see every tenant.
+//! The window holds the most recent revisions, in order. Watchers that may see every tenant share the encoded form of
+//! each revision.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,12 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use reeve_domain::{Event, Revision};
 
-/// Revisions that are kept in memory for streams that resume.
+/// How many revisions are kept in memory, so that streams can resume from them.
 pub const WINDOW_MAX: usize = 100_000;
 
-/// Encodings are cached for this many recent changes. A watcher that is further behind encodes its own.
+/// Encodings are cached for this many recent changes. A watcher that is further behind encodes each change itself.
 const WIRE_MAX: usize = super::QUEUE_MAX;
-/// The most networks for which a change's encoding is cached. Watchers on further networks encode their own.
+/// A change's encoding is cached for at most this many networks. Watchers on any other network encode the change
+/// themselves.
 const NETWORKS_MAX: usize = 8;
 
 /// All events of one change.
@@ -36,8 +38,8 @@ impl Batch {
         Batch { revision, events, wire: Mutex::default() }
     }
 
-    /// The encoded batch for a network's watchers that may see every tenant. The first caller encodes it, and later
-    /// ones share it.
+    /// The batch as encoded for `network`. Use this only for watchers that may see every tenant. The first caller
+    /// encodes the batch, and later callers share the result.
     pub fn wire(&self, network: &str, encode: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         let mut wire = self.wire.lock();
         if let Some((_, bytes)) = wire.encoded.iter().find(|(known, _)| **known == *network) {
@@ -68,7 +70,7 @@ pub struct Compacted {
 
 pub(super) struct Window {
     batches: VecDeque<Arc<Batch>>,
-    /// The revision before the first one held.
+    /// The revision just before the oldest revision in the window.
     base: Revision,
 }
 

@@ -1,4 +1,5 @@
-//! Decides which events a webhook gets: those that it subscribes to and that its creator may see now.
+//! Decides which events a webhook receives. The webhook must subscribe to the event, and the webhook's creator must
+//! currently be allowed to see the event.
 
 use std::net::Ipv4Addr;
 
@@ -15,7 +16,7 @@ use reeve_policy::{Scope, Subject, Verdict};
 use crate::controllers;
 use crate::policy::rules;
 
-/// How many retained events a webhook has yet to get.
+/// How many events in the event log are still to be delivered to a webhook.
 pub fn pending(state: &State, hook: &Webhook, progress: &Progress) -> u64 {
     let log = &state.webhooks.log;
     let count = match Audience::of(state, hook) {
@@ -61,8 +62,10 @@ impl<'a> Audience<'a> {
             }
     }
 
-    /// Applies the same rule as the list of approvals. If the approval is no longer in the State, its tenants are
-    /// unknown. The creator then needs the `ReadAccess` permission, and no policy may hide any tenant from them.
+    /// Whether the webhook's creator may see this approval. The rule is the same as for listing approvals.
+    ///
+    /// If the approval is no longer in the State, its tenants are unknown. The creator then needs the `ReadAccess`
+    /// permission, and must not be subject to any policy that can hide tenants.
     fn sees_approval(&self, id: &ApprovalId) -> bool {
         let allows = |action| role::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {

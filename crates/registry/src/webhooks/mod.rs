@@ -1,7 +1,8 @@
-//! Delivers lifecycle events to webhooks, from the leader. Each webhook has a task of its own, so a dead endpoint delays
-//! no other.
+//! Delivers lifecycle events to webhooks, from the leader. Each webhook has its own task, so a dead endpoint does not
+//! delay other webhooks.
 //!
-//! Progress is kept in memory and committed about once a minute. A new leader repeats what was sent since then.
+//! Progress is kept in memory and committed about once a minute. A new leader sends again the events that were sent
+//! after the last commit.
 
 mod audience;
 mod send;
@@ -36,7 +37,8 @@ const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const COMMIT_AFTER_EVENTS: u64 = 1_000;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The progress of each webhook on this node, which is ahead of State's. Empty unless the node leads.
+/// Each webhook's progress in this node's memory. It is ahead of the progress that is committed to State. Empty unless
+/// this node is the leader.
 #[derive(Clone, Default)]
 pub struct WebhookTracker(Arc<Mutex<BTreeMap<Name, Report>>>);
 
@@ -51,7 +53,7 @@ impl WebhookTracker {
     }
 }
 
-/// Keeps one task running for each webhook while this node leads.
+/// Keeps one task running for each webhook while this node is the leader.
 pub async fn run(node: NodeContext, stop: CancellationToken) {
     let mut tasks: BTreeMap<Revision, JoinHandle<()>> = BTreeMap::new();
     while stop.run_until_cancelled(sleep(POLL_EVERY)).await.is_some() {
@@ -71,7 +73,7 @@ pub async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Delivers to one webhook until it is removed or this term ends.
+/// Delivers events to one webhook until the webhook is removed or the current Raft term ends.
 async fn deliver(node: NodeContext, name: Name, revision: Revision) {
     let term = node.consensus.term();
     // Confirm leadership, so that the State includes the progress that earlier leaders committed.
@@ -125,7 +127,7 @@ impl Worker {
         }
     }
 
-    /// Sends the next event, if one is due. Returns whether it did.
+    /// Sends the next event, if an event is due. Returns whether a request was sent.
     async fn step(&mut self, node: &NodeContext, state: &State, hook: &Webhook) -> bool {
         match hook.replays - self.replays {
             0 => {}
@@ -179,7 +181,9 @@ async fn commit(node: &NodeContext, report: Report) {
     };
     match committed.map(|committed| committed.outcome) {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => warn!(%error, "a webhook's progress was refused; it will be reported again"),
+        Ok(Err(error)) => {
+            warn!(%error, "the report of a webhook's progress was refused; it will be reported again")
+        }
         Err(error) => warn!(%error, "a webhook's progress was not committed; it will be reported again"),
     }
 }

@@ -62,11 +62,12 @@ impl<'a> CloudEvent<'a> {
 pub(super) struct Sender {
     endpoint: Endpoint,
     key: Zeroizing<Vec<u8>>,
-    /// The key before a rotation, and until when it also signs.
+    /// The previous key after a rotation, and the time until which requests are also signed with that key.
     former: Option<(Zeroizing<Vec<u8>>, Stamp)>,
 }
 
-/// Must pass before every request, since an admin may have removed the host.
+/// Checks that the webhook's host is still allowed. Call this before every request, because an admin may have removed
+/// the host from the allowed hosts.
 pub(super) fn check_host(state: &State, hook: &Webhook) -> Result<(), String> {
     state.allowed_hosts.check(&hook.spec.origin).map(drop)
 }
@@ -133,7 +134,8 @@ impl Sender {
     }
 }
 
-/// Sends one test event, identified by its audit record's revision. Returns its id, and the error if it failed.
+/// Sends one test event. The event's id is built from `revision`, which is the revision of the test's audit record.
+/// Returns the event's id, and the error if the delivery failed.
 pub async fn send_test(
     node: &NodeContext,
     state: &State,

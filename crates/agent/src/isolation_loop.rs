@@ -1,4 +1,4 @@
-//! Runs the isolation checks and probes periodically, and the repairs that the configuration allows.
+//! Periodically runs the isolation checks, the probes, and the repairs that the configuration allows.
 //!
 //! ```text
 //! every round: scan ─► report at once ─► next scan, on schedule
@@ -29,12 +29,14 @@ use crate::repair;
 use crate::repair::failed::FailedRepairs;
 use crate::repair::orphans::OrphanReaper;
 
-/// Time for PostgreSQL to reload its files, which is asynchronous.
+/// The pause between a repair and the next scan. PostgreSQL reloads its configuration files asynchronously.
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
-/// A repair that takes longer, as when a step holds the tenant's lock, is retried in a later round.
+/// The timeout for repairing one tenant. A repair can time out because a step holds the tenant's lock, for example. It
+/// is then retried in a later round.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The delay after a promotion, so that interrupted steps are ordered again before their half-done work is reported.
+/// The delay between a promotion and the first scan. It gives the registry time to order interrupted steps again, so
+/// that the scan does not report their half-done work.
 const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 
 /// The tenants on this server, from the registry's signed records and the steps that have run here.
@@ -75,7 +77,7 @@ impl TenantSource for HostedTenants {
     }
 }
 
-/// Runs rounds whenever the instance is the primary.
+/// Runs rounds of the isolation check whenever the instance is the primary.
 pub async fn run(checker: IsolationChecker, executor: Arc<StepExecutor>, tenants: Arc<dyn TenantSource>) {
     let hosting = executor.hosting.clone();
     let mut delay = Duration::ZERO;
@@ -145,7 +147,8 @@ impl Scanner {
             // A failed scan neither opens nor closes findings, so nothing is reported.
             Err(error) => {
                 warn!(%error, "the isolation check did not complete");
-                // An edited configuration file may be what locks the agent out. Repairing that needs no session.
+                // The scan may have failed because an edited configuration file locks the agent out. So still check
+                // the files: the agent can repair them without a session.
                 return match self.hosting.own() {
                     Some(host) => foreign(host).await,
                     None => Vec::new(),
@@ -173,16 +176,16 @@ struct RepairWorker {
 }
 
 impl RepairWorker {
-    /// Does the work that may wait for a step, a lock or the registry. `accepted` has the findings that the registry
-    /// had stored when the scan began.
+    /// Runs the removals, repairs and probes, which may have to wait for a step, a lock or the registry. `accepted`
+    /// has the findings that the registry had stored when the scan began.
     async fn act_on(&mut self, found: &[ObservedFinding], accepted: Option<&BTreeSet<ObservedFinding>>) {
         let due = self.reaper.due(found, &self.tenants.gone(), accepted, Instant::now());
         let reaped = self.reap(due).await;
         let repaired = self.repair_all(found).await;
-        // Probe last, so that what was just repaired is not reported as a leak.
+        // Probe last, so that a probe does not report a leak that this round repairs.
         let probed = self.probe().await;
         if reaped || repaired || probed {
-            // Scan again, to report the result at once. What is still broken is retried in the next round.
+            // Scan again, to report the result at once. The next round retries any repair that failed.
             tokio::time::sleep(AFTER_REPAIR).await;
             self.scanner.check().await;
         }
@@ -206,7 +209,8 @@ impl RepairWorker {
         changed
     }
 
-    /// Repairs the findings of the rules in `isolation.repair`. Returns whether it changed anything.
+    /// Repairs each finding whose rule is listed in the setting `isolation.repair`. Returns whether it changed
+    /// anything.
     async fn repair_all(&mut self, found: &[ObservedFinding]) -> bool {
         let checker = &self.scanner.checker;
         let plan = checker.plan();
@@ -264,8 +268,8 @@ impl RepairWorker {
         })
     }
 
-    /// Records the probes that steps have run, and probes the next few tenants. Returns whether the set of tenants with
-    /// an open finding has changed, which should be reported at once.
+    /// Records the probes that steps have run, and probes the next few tenants. Returns whether the set of tenants
+    /// with an open finding has changed. The caller reports such a change at once.
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();
         for tenant in self.executor.take_proved() {

@@ -5,7 +5,7 @@
 //!   ▲                                                │
 //!   └──────────── report ◄── journal ◄───────────────┘
 //! ```
-//! `checks` observe health and isolation, and `repair` corrects what the isolation checks find.
+//! The module `checks` monitors health and isolation. `repair` corrects the faults that the isolation checks find.
 
 pub mod account;
 pub mod agent;

@@ -1,7 +1,8 @@
 //! The gRPC stream to a registry node: receives step orders, sends reports and heartbeats.
 //!
-//! The agent switches to another node if its node stops answering, or has been without a leader for too long. A switch
-//! loses no order or report: the next node sends the order again, and the journal has its result.
+//! The agent switches to another node if its node stops answering, or has been without a leader for too long. No order
+//! or report is lost in a switch. The next node sends the order again, and if the step has already finished, the agent
+//! reports the result from its journal.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -48,10 +49,11 @@ const STALENESS_MAX: Duration = Duration::from_secs(6);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const QUEUE: usize = 256;
-/// How long an order waits for this member's promotion. An order can arrive before the topology that promotes it.
+/// How long an order waits for this member's promotion. An order can arrive before the member learns that it is the
+/// new primary.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The session with the registry, and the sources of everything that it reports. Cheap to clone.
+/// The session with the registry, and handles to all the data that the agent reports in it. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     api: Api,
@@ -73,15 +75,15 @@ pub struct Link {
     liveness: Arc<Mutex<Liveness>>,
     /// Whether this session's node is new enough to accept health reports.
     takes_health: Arc<std::sync::atomic::AtomicBool>,
-    /// The provider's CA, as this session has sent it.
+    /// The provider's CA certificates that were last sent in this session.
     sent_ca: Arc<Mutex<String>>,
 }
 
 /// A report that no node has acknowledged.
 struct PendingReport {
     report: StepReport,
-    /// Whether it was sent in this session. The stream is reliable, so a second copy would only add to a slow
-    /// registry's work.
+    /// Whether the report was sent in this session. It is sent only once per session: the stream is reliable, so a
+    /// second copy would only add load to a registry that is slow to acknowledge.
     is_sent: bool,
 }
 
@@ -202,8 +204,8 @@ impl Link {
                         if let Some(ended) = self.handle(down) {
                             return ended;
                         }
-                        // Reset the backoff only after the second heartbeat. A node without a quorum accepts a session,
-                        // but ends it at the first heartbeat.
+                        // Reset the backoff only once the node has acknowledged the second heartbeat. A node without
+                        // a quorum accepts a session, but ends it at the first heartbeat.
                         if has_lasted {
                             backoff.reset();
                         }
@@ -269,7 +271,7 @@ impl Link {
         let last_checked = self.isolation.last_checked();
         let reports = results.iter().map(|(id, health)| tenant_health(id, health, last_checked.get(id)));
         let tenants: Vec<TenantHealth> = reports.collect();
-        // An agent serves one group.
+        // The fence holds one epoch per group, and an agent serves only one group.
         let epoch = self.executor.fence.held().into_values().max().unwrap_or_default();
         tenants.chunks(convert::TENANTS_MAX).all(|part| {
             let message = Some(Up::Health(Health { tenants: part.to_vec(), epoch }));
@@ -312,7 +314,8 @@ impl Link {
                     warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
-                    // Keep a report that is not sent yet: it is from a later run of the step, in a new epoch.
+                    // If the pending report has not been sent yet, this acknowledgement is for an earlier report.
+                    // Keep the pending report: it is from a later run of the step, in a new epoch.
                     if let Entry::Occupied(pending) = self.unacknowledged.lock().entry(key_of(key))
                         && pending.get().is_sent
                     {
@@ -339,7 +342,8 @@ impl Link {
         if matches!(&kind, Ok(kind) if kind.spec().timeout == Timeout::NoProgress) {
             self.executor.progress.add(&step_key);
         }
-        // Use the error level, so that the operation id is on every line that any log filter lets through.
+        // Give the span the error level, so that no log level filters it out. Every log line of the step then has the
+        // operation id.
         let span = error_span!("operation", operation_id = step_key.operation_id);
         let link = self.clone();
         let task = async move {
@@ -423,7 +427,8 @@ impl Link {
         (facts, health.connections)
     }
 
-    /// The external server's facts. They include the CA, which can be large, only once per session and when it changes.
+    /// The facts about the external server. Its CA certificates can be large, so they are included only at the start
+    /// of a session and whenever they change.
     fn external_facts(&self) -> Option<ExternalServer> {
         let mut facts = self.executor.hosting.external()?.facts();
         let mut sent = self.sent_ca.lock();
@@ -477,7 +482,7 @@ fn tenant_health(id: &TenantId, health: &DatabaseHealth, last_checked: Option<&I
         }
         None => (None, None),
     };
-    // Until there is a verdict, the probe's age is left unset.
+    // `tried` is the time since the verdict was last confirmed. It stays unset until there is a verdict.
     TenantHealth {
         tenant_id: id.to_string(),
         tried: health.proved().map(|at| convert::time::duration(at.elapsed())),

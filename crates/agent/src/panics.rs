@@ -1,7 +1,8 @@
 //! Ends the process when one of the agent's tasks or threads panics, or when a permanent task returns.
 //!
-//! Tokio would drop the task and go on, and an agent without its certificate renewal or its lease would look healthy.
-//! The service manager starts the agent again, and it adopts the PostgreSQL that kept running.
+//! By default, Tokio drops such a task and continues. The agent would then look healthy, although it might no longer
+//! renew its certificates or its lease. PostgreSQL keeps running when the process ends. The service manager restarts
+//! the agent, and the agent adopts the running PostgreSQL.
 
 use std::panic::AssertUnwindSafe;
 
@@ -26,7 +27,7 @@ pub(crate) fn exit_on_panic() {
     }));
 }
 
-/// Ends the process as a panic does.
+/// Ends the process because a permanent task has returned. The exit code is the same as after a panic.
 pub(crate) fn exit_for_dead_task(task: &str) -> ! {
     tracing::error!(task, "the agent exits because a task has ended; PostgreSQL keeps running");
     exit()
@@ -39,8 +40,8 @@ fn exit() -> ! {
 
 /// Runs `work`, and returns `None` if it panics, without ending the process.
 ///
-/// Steps run inside this. If a step's panic ended the process, the registry would order that step again after each
-/// restart, so one tenant could keep the agent down.
+/// Every step runs inside this function. Otherwise one tenant could keep the agent down: a panic in that tenant's step
+/// would end the process, and the registry would order the same step again after each restart.
 pub(crate) async fn contain<T>(work: impl Future<Output = T>) -> Option<T> {
     CONTAINED.scope((), AssertUnwindSafe(work).catch_unwind()).await.ok()
 }

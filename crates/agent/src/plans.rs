@@ -1,5 +1,5 @@
-//! Turns the configuration into the checks' schedules.
-//! This is outside `config`, because the checks depend on that module.
+//! Builds the schedules of the checks from the configuration. This code is not in `config`, because the checks depend
+//! on `config`, and the two modules would then depend on each other.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Config {
         }
     }
 
-    /// How databases are checked for damage.
+    /// The settings of the integrity check, which looks for damage in databases.
     pub fn integrity_plan(&self) -> IntegrityPlan {
         IntegrityPlan {
             every: Duration::from_secs(self.integrity.every_s),

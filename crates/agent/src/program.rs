@@ -1,7 +1,7 @@
 //! The `reeve-agent` command line.
 //!
-//! It is in the library because an `async fn` is compiled in the crate that polls it: a `main.rs` that ran futures would
-//! compile most of the program again.
+//! This code is in the library to save build time. An `async fn` is compiled in the crate that polls it, so if
+//! `main.rs` ran the futures, most of the program would be compiled a second time.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -145,7 +145,7 @@ fn start() -> anyhow::Result<()> {
         println!("{count} records in {}", file.display());
         return Ok(());
     }
-    // This fails only on a second call, and there is none.
+    // This fails only if a rustls provider is already installed, and no earlier code installs a provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let ended = match cli.verb {
@@ -175,15 +175,16 @@ fn start_logs(logs: &Logs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Extends each directive for `reeve_agent` to the agent's other two crates. The filter's own directives come last, so
-/// they take precedence.
+/// Copies each log directive for `reeve_agent` to the agent's other two crates, `reeve_database` and `reeve_host`. The
+/// original directives come after the copies, so they take precedence.
 fn with_own_crates(filter: &str) -> String {
     let of_agent = filter.split(',').filter_map(|one| one.strip_prefix("reeve_agent"));
     let added = of_agent.map(|rest| format!("reeve_database{rest},reeve_host{rest},"));
     added.chain([filter.to_owned()]).collect()
 }
 
-/// Excludes PostgreSQL's notices under any filter. A tenant's code can put its data into them.
+/// Keeps PostgreSQL's notices out of the log, whatever the log filter is. A tenant's code can put tenant data into a
+/// notice.
 fn may_be_logged(metadata: &Metadata<'_>) -> bool {
     metadata.target() != "sqlx::postgres::notice"
 }
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_for_the_agent_covers_its_other_crates_unless_it_names_them() {
+    fn the_agents_log_level_applies_to_its_other_crates_unless_overridden() {
         let filter = with_own_crates("warn,reeve_database=info,reeve_agent=debug");
         let logs = tracing_subscriber::fmt().with_env_filter(filter).finish();
         tracing::subscriber::with_default(logs, || {

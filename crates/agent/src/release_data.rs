@@ -1,4 +1,5 @@
-//! Unpacks an agent's folder that release 0.3 wrote (`tests/releases`), for the tests of private file formats.
+//! Unpacks an agent's data folder that was written by release 0.3 (see `tests/releases`). Tests use it to check that
+//! this version can still read the agent's internal file formats.
 
 use std::process::Command;
 

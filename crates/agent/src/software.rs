@@ -20,26 +20,28 @@ const PERIOD: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// All of libc's collations have one version, except `C` and its variants, which have none.
+/// Reads the collation versions of libc and ICU. All libc collations have the same version, so the query reads any one
+/// of them. It skips `C` and its variants, which have no version.
 const COLLATION_VERSIONS: &str = "SELECT \
     (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collprovider = 'c' AND collversion IS NOT NULL LIMIT 1), \
     (SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'und-x-icu' LIMIT 1)";
 const EXTENSIONS: &str = "SELECT name::text, coalesce(default_version, '') FROM pg_available_extensions \
     WHERE name::text = ANY ($1) ORDER BY 1";
 
-/// The last reading. Clones share it.
+/// The latest reading of the installed software. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct SoftwareReport(Arc<Mutex<Reading>>);
 
 #[derive(Default)]
 struct Reading {
     software: Option<MemberSoftware>,
-    /// When the next reading is due. `None` while one is being taken.
+    /// When the next reading is due. `None` while a reading is in progress.
     next: Option<Instant>,
 }
 
 impl SoftwareReport {
-    /// The last reading. Heartbeats call this, so it never waits: a reading that is due is taken in the background.
+    /// Returns the latest reading. If a new reading is due, starts it in the background. This function never waits,
+    /// because every heartbeat calls it.
     pub(crate) fn current(&self, executor: &Arc<StepExecutor>) -> Option<MemberSoftware> {
         let mut reading = self.0.lock();
         if reading.next.take_if(|next| *next <= Instant::now()).is_some() {
@@ -84,7 +86,7 @@ async fn read(hosting: &Hosting, allowed: &[String]) -> Result<MemberSoftware, E
             pitr::check_pgbackrest(host).await.err().map(|error| error.to_string())
         }
         None => {
-            // The readings are taken, so an error in closing does not matter.
+            // The queries have finished, so a failure to close the session does not matter.
             let _ = session.close().await;
             Some(hosting::no_wal_archive().to_string())
         }

@@ -1,7 +1,7 @@
-//! Checks twice a second whether the server can be used, and follows what the provider changes.
+//! Checks twice a second whether the external server can be used. Detects restarts, failovers and password changes.
 //!
-//! An open session does not show where the host name points now, or whether the password and the CA still work. So the
-//! session is replaced every few seconds.
+//! Only a new login shows where the host name points now, and whether the password and the CA still work. So the
+//! monitor replaces its session every few seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,11 @@ const PERIOD: Duration = Duration::from_millis(500);
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const MEASURE_EVERY: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Consecutive failed logins that make an outage while the open session works.
-/// One failure must not cancel a long backup.
+/// After this many failed logins in a row, the server counts as down even if the open session still works. The limit
+/// is above 1 so that a single failed login does not cancel a long backup.
 const FAILED_LOGINS_MAX: u32 = 3;
-/// The pause between logins with a refused password. A provider may lock the account after several.
+/// The pause between login attempts with a password that the server has refused. A provider may lock the account after
+/// several failed attempts.
 pub(super) const LOGIN_PAUSE_MIN: Duration = Duration::from_secs(5);
 pub(super) const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The pause between reads of the password's source, which may be Vault.
@@ -42,22 +43,22 @@ const STATE: &str = "SELECT split_part(current_setting('server_version'), ' ', 1
 const IDENTITY: &str =
     "SELECT system_identifier::text, timeline_id::bigint FROM pg_control_system(), pg_control_checkpoint()";
 
-/// The version, the incarnation, whether it is read-only, and the counters of [`ServerHealth`].
+/// The server's version, its start time, whether it is read-only, and the counters of [`ServerHealth`].
 type State = (String, String, bool, [i64; 5]);
 
-/// The result of a check. While there is a problem, the other fields are from the last check without one.
+/// The result of a check. While `problem` is set, the facts about the server are from the last successful check.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observation {
     pub problem: Option<String>,
     pub health: ServerHealth,
-    /// The start time of the writable server, which identifies it. It changes with a restart and with a failover.
+    /// The start time of the writable server. A new value shows that the server has restarted or failed over.
     pub incarnation: String,
     pub starts: u32,
     pub major: u32,
     pub ca_pem: Arc<str>,
     /// When the last check with a new login began.
     pub logged_in_at: Option<Instant>,
-    /// When a check last found a problem, another incarnation or another password.
+    /// When a check last found a problem, a new `incarnation` or a refused password.
     pub disturbed_at: Option<Instant>,
 }
 
@@ -104,8 +105,8 @@ impl Monitor {
         }
     }
 
-    /// `has_tenants`: the registry has tenants on this group, so the server must have the objects
-    /// that claim it for the group.
+    /// Runs one check. Set `has_tenants` if the registry has placed tenants on this group. The check then fails unless
+    /// the server has the objects that mark it as this group's server.
     pub(super) async fn check(&mut self, must_log_in: bool, has_tenants: bool) -> Observation {
         let checked = self.try_check(must_log_in, has_tenants).await;
         let problem = checked.err().map(|error| error.to_string());
@@ -184,14 +185,14 @@ impl Monitor {
                     // Use a timeout, because the former session's server may no longer respond.
                     let _ = timeout(PERIOD, former.close()).await;
                 }
-                // Clients get these CA certificates from the registry. Read them now, when a login has
-                // just proved that they work.
+                // The registry passes these CA certificates on to clients. Read them now, because the login has just
+                // proved that they work.
                 self.seen.ca_pem = account::ca_pem(&self.settings)?.into();
                 return self.read_state().await;
             }
             Err(error) => error,
         };
-        // A server without a free connection is busy, and not down.
+        // A server that has reached its connection limit is only busy, so do not count that as a failed login.
         self.failed_logins += u32::from(!error.is_full());
         if error.code() == WRONG_PASSWORD || self.failed_logins >= FAILED_LOGINS_MAX {
             return Err(error);
@@ -199,7 +200,7 @@ impl Monitor {
         self.read_state().await.map_err(|_| error)
     }
 
-    /// Reads the password's source again if the server refuses the password.
+    /// Opens a session. If the server refuses the password, rereads the password from its source.
     async fn log_in(&mut self) -> Result<PgConnection, Error> {
         let mut refusal = match self.refusal.take() {
             Some(refusal) => refusal,
@@ -243,7 +244,7 @@ impl Monitor {
         Err(Error::retry("CONNECTION", format!("cannot connect to {host} port {port}: {cause}")))
     }
 
-    /// Reads what rarely changes: the capabilities, the major version, and which server this is.
+    /// Reads the facts that rarely change: the capabilities, the major version, and the server's identity.
     async fn measure(&mut self) -> Result<(), Error> {
         self.seen.major = self.server.remeasure().await?;
         self.is_claimed = shared::has_claim(&self.server).await?;
@@ -265,7 +266,8 @@ impl Refusal {
         }
     }
 
-    /// Rereads the password, and returns whether to log in now: at once with a new password, or else after a pause.
+    /// Rereads the password, and returns whether to try a login now. A new password is tried at once. An unchanged
+    /// password is tried again only after a pause.
     async fn is_worth_trying(&mut self, server: &Server, settings: &ExternalSettings) -> bool {
         if self.reads.is_due(Instant::now()) {
             self.reads.note(Instant::now());

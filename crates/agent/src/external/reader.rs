@@ -1,4 +1,4 @@
-//! Checks the provider's reader endpoint, and ends the sessions there that are no longer admitted.
+//! Checks the provider's reader endpoint. Also ends the sessions on that endpoint whose logins would now be refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_millis(500);
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a refused password.
-/// The replica may not have the new one yet, and failed logins may lock the account.
+/// The replica may not have the new password yet, and failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// A reader that lags behind the writer by more than this gets no clients.
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) struct Reader {
     writer: Server,
     address: Option<(String, u16)>,
-    /// Set while it answers, and is a replica of the writer.
+    /// A handle to the reader. Set only while the reader responds and is an up-to-date replica of the writer.
     usable: Mutex<Option<Arc<Server>>>,
 }
 
@@ -48,8 +48,8 @@ impl Reader {
         self.usable.lock().is_some()
     }
 
-    /// Waits until the reader accepts a new password. Returns lines for the step's proof. Without a `limit` it checks
-    /// only once.
+    /// Waits until the reader accepts a new password. If `limit` is `None`, checks once and does not wait. Returns
+    /// lines for the step's proof.
     pub(crate) async fn wait_for_login(
         &self,
         tenant: &TenantId,
@@ -58,7 +58,7 @@ impl Reader {
     ) -> Result<Vec<String>, Error> {
         let role = &Ident::role(tenant, login.slot.ending());
         let accepts = |server: Arc<Server>| async move {
-            // The catalog is asked first, since a provider may count failed logins.
+            // Check the catalog before trying to log in, because a provider may lock a role after failed logins.
             if !can_log_in(&server, role).await? {
                 return Ok(false);
             }
@@ -70,7 +70,7 @@ impl Reader {
         self.wait("accepts the new password", limit, accepts).await
     }
 
-    /// Waits until the reader refuses a login that was disabled, and ends its sessions there.
+    /// Waits until the reader refuses a login that was disabled. Then ends that login's sessions on the reader.
     pub(crate) async fn wait_for_retirement(
         &self,
         role: &Ident,
@@ -83,7 +83,7 @@ impl Reader {
             sessions::end_all_of(&server, std::slice::from_ref(role)).await?;
             Ok(true)
         };
-        self.wait("refuses the former login, and has no session of it", limit, refuses).await
+        self.wait("refuses the former login, whose sessions have ended", limit, refuses).await
     }
 
     async fn wait<F: Future<Output = Result<bool, Error>>>(
@@ -116,7 +116,7 @@ impl Reader {
         }
     }
 
-    /// A new handle, with the account's current password.
+    /// Creates a handle to the reader, with the account's current password. `None` if no reader is configured.
     fn connect(&self) -> Option<Server> {
         let (host, port) = self.address.clone()?;
         let mut transport = self.writer.connector().transport.clone();
@@ -146,7 +146,7 @@ pub(super) async fn run(external: External) {
     }
 }
 
-/// Checks the reader, and then ends its blocked sessions until the next login is due.
+/// Checks the reader. Then, until it is time to reconnect, keeps ending the sessions there that are not admitted.
 async fn serve(
     external: &External,
     server: &Arc<Server>,
@@ -157,7 +157,8 @@ async fn serve(
     let identifier = external.health().system_identifier;
     timeout(TIMEOUT, check_origin(server, &identifier)).await.map_err(silent)??;
     let is_current = timeout(TIMEOUT, is_current(external, server, awaited)).await;
-    // An error counts as current: Aurora's replicas share the writer's storage, and refuse the query.
+    // If the lag query fails, treat the reader as up to date. Aurora's replicas refuse that query, because they share
+    // the writer's storage.
     let is_current = !matches!(is_current, Ok(Ok(false)));
     while began.elapsed() < LOGIN_EVERY {
         timeout(TIMEOUT, sweep(external, server)).await.map_err(silent)??;
@@ -170,10 +171,11 @@ async fn serve(
     }
 }
 
-/// A position in the writer's WAL, when it was read, and how often the server had started by then.
+/// A position in the writer's WAL, the time when it was read, and the writer's start count at that time.
 type Position = (String, Instant, u32);
 
-/// Whether the reader reaches each position of the writer in time.
+/// Whether the reader is up to date: it must replay the `awaited` WAL position within `LAG_MAX`. Once it has, the
+/// writer's current position becomes the next `awaited`.
 async fn is_current(
     external: &External,
     server: &Server,

@@ -15,21 +15,24 @@ use sqlx::postgres::PgSslMode;
 use tokio::time::Instant;
 use tracing::info;
 
-/// `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password.
+/// The SQLSTATE `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password, so a login that fails with
+/// this code had the right password.
 pub(super) const NO_CONNECT: &str = "42501";
-/// How long to wait for a login in progress. One that takes longer is stalling on purpose, as with `post_auth_delay`.
+/// How long to wait for a login in progress. A login that takes longer is assumed to stall on purpose, for example
+/// with `post_auth_delay`, and is terminated.
 const LOGIN_MAX: Duration = Duration::from_secs(5);
 
 const END_OF_LOGINS: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1)";
-/// Ends the sessions of service and personal logins. `$1`: the tenants. `$2`: if true, all tenants.
-/// `$3`: if true, also every session whose login would now be refused. Set it for a replica, where no step ends them.
+/// Ends the sessions of the service logins and personal logins of the tenants in `$1`, or of all tenants if `$2` is
+/// true. If `$3` is true, also ends every session whose login would now be refused. Set `$3` for a replica, because no
+/// step ends those sessions there.
 const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND r.oid IN {our_roles} \
     AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \
         OR a.datname ~ '^t_[0-9a-f]{12}_old_' OR NOT has_database_privilege(r.oid, a.datid, 'CONNECT')))";
 
-/// Logs in as one of the tenant's logins, as its services do.
+/// Connects with one of the tenant's logins, in the same way as the tenant's services.
 pub(super) async fn log_in(
     server: &Server,
     tenant: &TenantId,
@@ -54,7 +57,7 @@ pub(super) async fn log_in(
     Ok(connect(&options).await?)
 }
 
-/// Ends all sessions of these logins, which can no longer log in, and waits until they are gone.
+/// Ends all sessions of these logins, and waits until the sessions are gone. The logins must already be disabled.
 pub(super) async fn end_all_of(server: &Server, logins: &[Ident]) -> Result<(), Error> {
     let names: Vec<&str> = logins.iter().map(Ident::as_str).collect();
     // A login's name begins with its tenant's id, which is also the database's name.
@@ -82,7 +85,7 @@ pub(super) async fn end_of_tenant(server: &Server, tenant: &TenantId) -> Result<
     }
 }
 
-/// One round of [`END_BLOCKED`]. Returns how many sessions it found.
+/// Runs [`END_BLOCKED`] once, and returns how many sessions it found.
 pub(super) async fn end_blocked(
     server: &Server,
     tenants: &[String],
@@ -97,7 +100,8 @@ pub(super) async fn end_blocked(
     Ok(count as u64)
 }
 
-/// Waits for the logins that are under way now, which may have been admitted by the earlier privileges.
+/// Waits for the logins that are in progress to finish. They may have passed PostgreSQL's checks before access was
+/// revoked, and `pg_stat_activity` does not show them yet.
 async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Error> {
     let logging_in = || sqlx::query_scalar::<_, i32>(LOGGING_IN).bind(databases).fetch_all(server);
     let (began, mut pending) = (Instant::now(), logging_in().await?);

@@ -1,4 +1,4 @@
-//! Waits for the registry and the server, and starts the tasks.
+//! Starts the agent of an external server: waits for that server and the registry, then starts the background tasks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ struct Waiting(watch::Sender<String>);
 impl Waiting {
     fn note(&self, why: String) {
         if self.0.send_replace(why.clone()) != why {
-            warn!(why, "the agent waits to start");
-            // It fails only without systemd.
+            warn!(why, "the agent is waiting to start");
+            // The notification fails only if the agent does not run under systemd.
             let _ = sd_notify::notify(&[NotifyState::Status(&why)]);
         }
     }
@@ -109,7 +109,8 @@ async fn reach_server(config: &Config, settings: &ExternalSettings, waiting: &Wa
             sleep(retries.note(Instant::now())).await;
             continue;
         }
-        // A provider may lock an account after failed logins, so retry early only if the password has changed.
+        // A provider may lock an account after failed logins. So wait for the full backoff, unless the password
+        // changes meanwhile.
         let (tried, until) =
             (account::password(settings).await.ok(), Instant::now() + backoff.note(Instant::now()));
         let mut reads = Backoff::between(PAUSE, READ_PAUSE_MAX);
@@ -126,12 +127,13 @@ async fn report_waiting(api: &Api, waiting: &Waiting) -> Infallible {
     loop {
         sleep(PAUSE).await;
         let report = sync::stopped(waiting.0.borrow().clone());
-        // Ignore a failure: the next phase of the start waits for the registry.
+        // Ignore a failure. If the registry is unreachable, `reach_registry` waits for it later.
         let _ = sync::call(api, report, CALL_TIMEOUT_MAX).await;
     }
 }
 
-/// Waits for the registry's first answer. The agent needs the cluster's id, which names Reeve's objects on the server.
+/// Waits for the registry's first answer, which has the cluster's id. The names of Reeve's objects on the server are
+/// derived from that id.
 async fn reach_registry(api: &Api, waiting: &Waiting) -> Answer {
     loop {
         let why = match sync::call(api, sync::stopped("the agent is starting".to_owned()), CALL_TIMEOUT_MAX)

@@ -1,4 +1,4 @@
-//! Reports this agent's role to the registry twice a second, and passes the answer on.
+//! Reports this agent's role to the registry twice a second, and publishes each answer to the agent's other tasks.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,19 +19,20 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// The report interval while the registry waits for this agent to confirm an admission change. It is short because a
 /// client's request is waiting too.
 const URGENT_PERIOD: Duration = Duration::from_millis(50);
-/// Consecutive refusals after which this agent counts as removed. One is not proof: a change of policy during a call
-/// gives the same error as a revocation.
+/// After the registry has refused this many calls in a row, the agent assumes that it was removed from its group. A
+/// single refusal is not enough, because a policy change during a call gives the same error as a revocation.
 const REFUSALS_MAX: u32 = 3;
 
 /// One answer of the registry.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
-    /// When the call was made. The answer is at least as new.
+    /// When the call began. The answer shows the registry's state at this time or later.
     pub asked_at: Instant,
     pub cluster_id: String,
     pub topology: Topology,
     pub admission_version: u64,
-    /// The revision with which the acting agent must confirm the admission version. 0: the registry waits for none.
+    /// The revision that the acting agent must report back once it enforces `admission_version`. It is 0 if the
+    /// registry is not waiting for a confirmation.
     pub awaited_revision: u64,
 }
 
@@ -99,7 +100,7 @@ pub(super) async fn run(external: External) {
                 debug!(error = status.message(), "the registry did not answer a report");
                 refusals = if is_removal(&status) { refusals + 1 } else { 0 };
                 if refusals == REFUSALS_MAX {
-                    warn!("this agent was removed from its group, and no longer acts");
+                    warn!("this agent was removed from its group, and no longer manages the server");
                     shared.answer.send_modify(|answer| answer.topology.leader.clear());
                 }
             }

@@ -1,4 +1,4 @@
-//! Controls logins: with `pg_hba.conf` on a server that the agent runs, and with `CONNECT` on an external one.
+//! Controls logins: with `pg_hba.conf` on a server that the agent runs, and with `CONNECT` on an external server.
 
 use reeve_database::Error;
 use reeve_database::identifiers::{Ident, RoleSuffix};
@@ -10,15 +10,18 @@ use tokio::sync::{Mutex, oneshot};
 
 use super::{BLOCKED, Hosting};
 
-/// `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password.
+/// The SQLSTATE `insufficient_privilege`. PostgreSQL checks `CONNECT` after the password, so a login that fails with
+/// this code had the right password.
 const NO_CONNECT: &str = "42501";
 
-/// A condition on `pg_stat_activity` for sessions that the account may terminate. Terminating any other is an error.
+/// A condition on `pg_stat_activity` that selects the sessions that the agent's account may terminate. PostgreSQL
+/// raises an error if the account tries to terminate any other session.
 pub(crate) const MAY_END: &str =
     "(current_setting('is_superuser')::bool OR usesysid IN (SELECT oid FROM pg_roles WHERE NOT rolsuper))";
 
 impl Hosting {
-    /// Whether a step has opened the tenant here, and none has closed it since. The tenant may still be blocked.
+    /// Whether this server has admission rules for the tenant: a step has added them, and no step has removed them
+    /// since. A tenant that has rules may still be blocked.
     pub fn has_rules(&self, tenant: &TenantId) -> bool {
         match self {
             Hosting::Own(host) => host.hba().allowlist_of(tenant).is_some(),
@@ -34,7 +37,7 @@ impl Hosting {
         }
     }
 
-    /// Logs in as one of the tenant's logins, as its services do.
+    /// Connects with one of the tenant's logins, in the same way as the tenant's services.
     pub async fn as_tenant(
         &self,
         tenant: &TenantId,
@@ -46,7 +49,7 @@ impl Hosting {
                 Err(error)
                     if error.code() == NO_CONNECT && closing::is_marked(host.server(), tenant).await? =>
                 {
-                    let why = "the password is right, and PostgreSQL refuses the tenant because it is moving";
+                    let why = "the password is right, but PostgreSQL refuses the tenant because it is moving";
                     Err(Error::retry(BLOCKED, why))
                 }
                 opened => opened,
@@ -55,8 +58,7 @@ impl Hosting {
         }
     }
 
-    /// Closes the tenant for a move. Afterwards none of its logins has a session or can open one;
-    /// the dump role still can.
+    /// Closes the tenant for a move: refuses its logins, and ends their sessions. The dump role can still connect.
     pub(crate) async fn close_for_move(&self, tenant: &TenantId) -> Result<(), Error> {
         let (hosting, id) = (self.clone(), tenant.clone());
         self.in_order(async move {
@@ -94,7 +96,7 @@ impl Hosting {
         static CHANGING: Mutex<()> = Mutex::const_new(());
         let (changing, (send, result)) = (CHANGING.lock().await, oneshot::channel());
         self.tasks().spawn_job(async move {
-            // The caller may be gone.
+            // Sending fails if the caller was cancelled.
             let _ = send.send(change.await);
             drop(changing);
         });
@@ -102,7 +104,7 @@ impl Hosting {
         result.await.unwrap_or_else(stopping)
     }
 
-    /// Ends all sessions of these logins, and waits until they are gone.
+    /// Ends all sessions of these logins, and waits until the sessions are gone.
     pub async fn end_all_of(&self, logins: &[Ident]) -> Result<(), Error> {
         match self {
             Hosting::Own(host) => sessions::end_all_of(host, logins).await,

@@ -26,7 +26,7 @@ pub(crate) async fn writers(hosting: &Hosting, tenant: &TenantId) -> Result<(), 
     Ok(())
 }
 
-/// Disables the tenant's read-only logins and ends their sessions, if they could change data.
+/// If the tenant's reader role is able to change data, disables the tenant's read-only logins and ends their sessions.
 pub(crate) async fn unsafe_readers(hosting: &Hosting, tenant: &TenantId) -> Result<(), Error> {
     let mut readers = roles::all(hosting.server()).await?;
     readers.retain(|role| role.tenant == *tenant && role.access == Access::ReadOnly);

@@ -1,6 +1,6 @@
 //! The server that an agent manages: PostgreSQL on this machine, or an external server.
 //!
-//! Steps and loops ask a [`Hosting`] for the few things that differ between the two.
+//! [`Hosting`] hides the few differences between these two kinds of server from the steps and background loops.
 
 mod admission;
 pub(crate) mod disable;
@@ -22,7 +22,7 @@ pub use crate::external::BLOCKED;
 
 /// A handle to the agent's server. Cheap to clone.
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "an agent has only a few of them")]
+#[allow(clippy::large_enum_variant, reason = "an agent has only a few values of this type")]
 pub enum Hosting {
     Own(Host),
     External(External),
@@ -68,7 +68,7 @@ impl Hosting {
         }
     }
 
-    /// The handle for SQL. On an external server, it opens admin sessions only while this agent is the acting one.
+    /// The handle for SQL. On an external server, it opens admin sessions only while this agent is the acting agent.
     pub fn server(&self) -> &Server {
         match self {
             Hosting::Own(host) => host.server(),
@@ -76,7 +76,7 @@ impl Hosting {
         }
     }
 
-    /// The owner of all background work.
+    /// The set of all background tasks.
     pub fn tasks(&self) -> &Tasks {
         match self {
             Hosting::Own(host) => host.tasks(),
@@ -84,7 +84,7 @@ impl Hosting {
         }
     }
 
-    /// An acting agent is `Primary`, and a spare agent `Standby`.
+    /// The current mode. For an external server, the acting agent is `Primary`, and a spare agent is `Standby`.
     pub fn mode(&self) -> Mode {
         match self {
             Hosting::Own(host) => host.mode(),
@@ -92,7 +92,8 @@ impl Hosting {
         }
     }
 
-    /// Runs `work` while the mode is `Primary`. Returns `None` if it is not, or if it changes before `work` ends.
+    /// Runs `work` while the mode is `Primary`. Returns `None` if the mode is different at the start, or changes
+    /// before `work` ends.
     pub async fn while_primary<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut mode = self.watch_mode();
         if *mode.borrow_and_update() != Mode::Primary {
@@ -107,7 +108,7 @@ impl Hosting {
 
     /// Returns once the mode is `Primary`.
     pub async fn wait_until_primary(&self) {
-        // The sender lives as long as `self`.
+        // The wait cannot fail, because the sender lives as long as `self`.
         let _ = self.watch_mode().wait_for(|mode| *mode == Mode::Primary).await;
     }
 
@@ -118,8 +119,8 @@ impl Hosting {
         }
     }
 
-    /// Runs one health check. For an external server, returns the monitor's latest result,
-    /// which it renews twice a second.
+    /// Runs one health check. For an external server, returns the latest result of the monitor, which checks twice a
+    /// second.
     pub async fn health(&self) -> ServerHealth {
         match self {
             Hosting::Own(host) => host.health().await,
@@ -140,7 +141,7 @@ impl Hosting {
         }
     }
 
-    /// Changes when PostgreSQL has restarted, or the provider has failed over.
+    /// A counter that changes when PostgreSQL has restarted, or the provider has failed over.
     pub fn starts(&self) -> u32 {
         match self {
             Hosting::Own(host) => host.postmaster().starts(),
@@ -148,8 +149,8 @@ impl Hosting {
         }
     }
 
-    /// The roles that may log in. For an external server, the list is read from the catalog whenever the agent begins
-    /// to act, and its checksums are empty if the account cannot read verifiers.
+    /// The roles that may log in. For an external server, the agent reads the list from the catalog whenever it
+    /// becomes the acting agent. The checksums in that list are empty if the account cannot read password verifiers.
     pub fn desired_logins(&self) -> &DesiredLogins {
         match self {
             Hosting::Own(host) => host.desired_logins(),
@@ -157,7 +158,8 @@ impl Hosting {
         }
     }
 
-    /// Whether work that began at `since` failed with this code only because the provider was changing its server.
+    /// Whether an outage of the external server, such as a restart or a failover, explains a failure with this code.
+    /// `since` is when the failed work began.
     pub(crate) async fn is_outage(&self, code: &str, since: tokio::time::Instant) -> bool {
         match self {
             Hosting::Own(_) => false,

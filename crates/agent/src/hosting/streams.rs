@@ -25,8 +25,8 @@ impl Hosting {
         }
     }
 
-    /// Drops Reeve's slots of one database, or of all. A change stream that loses its slot continues with a gap event
-    /// and a new snapshot. An online move that loses its slot fails.
+    /// Drops Reeve's replication slots in `database`, or in all databases if it is `None`. A change stream that loses
+    /// its slot continues with a gap event and a new snapshot. An online move that loses its slot fails.
     pub async fn drop_slots(&self, database: Option<&str>) -> Result<(), Error> {
         for of_move in slot::list(self.server()).await? {
             if database.is_none_or(|database| of_move.database == database) {
@@ -39,15 +39,16 @@ impl Hosting {
         }
     }
 
-    /// Keeps the isolation check from reporting stream objects in this database until they are cleaned up. Call before
-    /// a kept database is brought back into service, since it may have the publications of a deleted stream.
+    /// Makes the isolation check accept the objects of change streams in this database until they are cleaned up. Call
+    /// this before a database that was replaced and kept goes back into service. That database may still have
+    /// the publications of a deleted stream.
     pub fn expect_streams_in(&self, database: &str) {
         if let Some(registered) = self.streams().registered.lock().as_mut() {
             registered.insert(database.to_owned(), database.to_owned());
         }
     }
 
-    /// Drops the tenant's slots, and what streams installed in its database.
+    /// Drops the tenant's slots, and the objects that change streams installed in its database.
     pub async fn remove_streams(&self, tenant: &TenantId) -> Result<(), Error> {
         self.drop_slots(Some(tenant.as_str())).await?;
         if objects::installed(self.server()).await?.contains(tenant) {

@@ -22,14 +22,14 @@ impl Hosting {
         self.own().is_some() || !needs_own
     }
 
-    /// Refuses a step that would silently do less than its order asks for.
+    /// Refuses a step that this server cannot carry out in full, so that no part of the order is silently ignored.
     pub(crate) fn check_supported(&self, goal: Goal, tenant: &TenantSpec) -> Result<(), Error> {
         if !self.supports(goal.as_str()) {
             return Err(no_wal_archive());
         }
         let admits = matches!(goal, Goal::CreateRoles | Goal::OpenDoors | Goal::ChangeDoors);
         if admits && !tenant.allowlist.is_empty() && self.own().is_none() {
-            let why = "an allowlist needs pg_hba.conf, which is the provider's on an external server; \
+            let why = "an allowlist needs pg_hba.conf, which only the provider can edit on an external server; \
                        use the provider's firewall, or place the tenant on a group that Reeve manages";
             return Err(Error::permanent(MISSING_CAPABILITY, why));
         }

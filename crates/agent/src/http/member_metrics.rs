@@ -65,7 +65,7 @@ impl MemberMetrics {
         metrics
     }
 
-    /// The name of the lag metric, if its value is unknown now. A standby learns its lag only while it streams.
+    /// Returns the name of the lag metric if the lag is unknown now. A standby knows its lag only while it streams.
     pub(super) fn unknown(&self) -> Option<&'static str> {
         let is_primary = self.role.get_or_create(&[("role", "primary")]).get() == 1;
         (!is_primary && self.streaming.get() == 0).then_some("reeve_member_lag_bytes")

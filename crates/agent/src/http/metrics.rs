@@ -27,7 +27,7 @@ const STATES: [&str; 3] = ["active", "idle", "idle_in_transaction"];
 const ASKED_OF_POSTGRES: [&str; 4] =
     ["reeve_pg_connections", "reeve_pg_connections_limit", "reeve_pg_timeline", "reeve_pg_xid_age"];
 
-/// The agent of an external server does not measure these.
+/// The metrics that have no value for an external server.
 const OF_OWN_SERVERS: [&str; 7] = [
     "reeve_agent_integrity_databases",
     "reeve_agent_integrity_oldest_check_seconds",
@@ -215,8 +215,8 @@ impl Metrics {
     }
 }
 
-/// Leaves out the samples of these metrics.
-/// A gauge without labels cannot be unset, and 0 would look like a measurement.
+/// Removes the samples of these metrics from the rendered page. This is the only way to show them as unknown: a gauge
+/// without labels cannot be unset, and 0 would look like a measurement.
 fn without_samples(page: &str, names: &[&str]) -> String {
     let is_known = |line: &&str| !names.contains(&line.split([' ', '{']).next().unwrap_or_default());
     page.split_inclusive('\n').filter(is_known).collect()

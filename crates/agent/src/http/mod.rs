@@ -37,7 +37,7 @@ use crate::link::Link;
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves until the process ends.
-#[allow(clippy::too_many_arguments, reason = "one for each source of metrics")]
+#[allow(clippy::too_many_arguments, reason = "there is one argument for each source of metrics")]
 pub async fn serve(
     listen: SocketAddr,
     hosting: Hosting,
@@ -86,9 +86,10 @@ pub(crate) async fn serve_while_waiting(listen: SocketAddr, why: watch::Receiver
     let router = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(not_ready))
-        // Close each connection, or it would keep getting these responses after the agent has started.
+        // Disable keep-alive. A client with an open connection would still get these responses after the agent has
+        // started.
         .layer(axum::middleware::map_response(closing));
-    // Ignore a port that is taken: the regular listener reports that later.
+    // If the port is in use, ignore the error here. `serve` binds the same port later, and reports the error then.
     if let Ok(listener) = tokio::net::TcpListener::bind(listen).await {
         let _ = axum::serve(listener, router).await;
     }

@@ -13,12 +13,12 @@ use tokio::sync::watch;
 
 use crate::hosting::Hosting;
 
-/// As in PostgreSQL's settings, each is 1024 times the one before.
+/// The units of `lag=`. As in PostgreSQL's settings, each unit is 1024 times the previous unit.
 const UNITS: [&str; 5] = ["b", "kb", "mb", "gb", "tb"];
 
 type Answer = (StatusCode, String);
 
-/// Each route answers GET, HEAD (through axum's `get`) and OPTIONS, which is HAProxy's default.
+/// Each route answers GET, HEAD (through axum's `get`) and OPTIONS. HAProxy's health checks use OPTIONS by default.
 pub(super) fn routes(hosting: Hosting, status: watch::Receiver<Status>) -> Router {
     let primary = {
         let (hosting, status) = (hosting.clone(), status.clone());
@@ -57,7 +57,8 @@ fn check_replica(hosting: &Hosting, status: &Status, limit: Option<u64>) -> Resu
     }
     match limit {
         None => Ok(()),
-        // The primary writes WAL twice a second, so a quiet standby is no longer receiving it.
+        // The primary writes WAL twice a second even when idle. So a long gap means that WAL no longer reaches this
+        // standby.
         Some(_) if !status.streaming || status.quiet_ms > LEASE_MS => {
             Err("this standby receives no WAL, so its lag is unknown".to_owned())
         }
@@ -79,7 +80,8 @@ fn check_serving(hosting: &Hosting) -> Result<(), String> {
     }
 }
 
-/// A misspelt parameter is refused: ignoring it would send reads to a standby with any lag.
+/// Parses the lag limit from the query string. Refuses any other parameter: if a misspelt `lag` were ignored, reads
+/// would go to a standby however far behind it is.
 fn lag_limit(query: &str) -> Result<Option<u64>, String> {
     let mut limit = None;
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {

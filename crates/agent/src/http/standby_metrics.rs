@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use reeve_host::members::standbys::StandbyLag;
 
-/// One series for each streaming standby. A disconnected standby has none.
+/// Each metric has one series per streaming standby. A disconnected standby has no series.
 pub(super) struct StandbyMetrics {
     bytes: Family<Labels, Gauge<i64, AtomicI64>>,
     seconds: Family<Labels, Gauge<f64, AtomicU64>>,

@@ -13,8 +13,8 @@ use crate::checks::health::DatabaseHealth;
 use crate::isolation_loop::HostedTenants;
 use crate::records::TenantSummary;
 
-/// Each tenant's series, which are removed with the tenant.
-/// Login probe series are also removed when the result expires.
+/// The series of each tenant. They disappear when the tenant is removed. The series of the login probe also disappear
+/// when the probe's result expires.
 pub(super) struct TenantMetrics {
     up: Family<Labels, Gauge<i64, AtomicI64>>,
     probe_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
@@ -26,7 +26,7 @@ pub(super) struct TenantMetrics {
 
 type Labels = [(&'static str, String); 1];
 
-/// The most tenants that get series.
+/// The maximum number of tenants that get series.
 const SERIES_TENANTS_MAX: usize = 5_000;
 
 impl TenantMetrics {
@@ -112,7 +112,8 @@ impl TenantMetrics {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TenantFacts {
     pub(super) credential_age: Duration,
-    /// `None` if the target is the newest version, and the agent does not know which that is.
+    /// How many versions the schema is behind its target. `None` if the tenant follows its channel's newest version,
+    /// and the agent does not know that version.
     pub(super) schema_behind: Option<u32>,
 }
 
@@ -185,7 +186,7 @@ mod tests {
         assert_eq!(behind(0, Some(8)), Some(2));
         assert_eq!(behind(0, Some(6)), Some(0));
         assert_eq!(behind(0, None), None, "the newest version is unknown");
-        assert_eq!(behind(7, Some(8)), Some(1), "the target counts, not the newest version");
+        assert_eq!(behind(7, Some(8)), Some(1), "a target takes precedence over the newest version");
         assert_eq!(behind(5, None), Some(0));
     }
 }

@@ -18,7 +18,7 @@ const TENANTS_MAX: usize = 200;
 
 type TenantLabels = [(&'static str, String); 1];
 type Gauges<L> = Family<L, Gauge<f64, AtomicU64>>;
-/// A name, a description, and how the value is read.
+/// A metric's name, its description, and the function that reads its value.
 type Series<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
 const DISKS: [Series<Disk>; 4] = [
@@ -53,7 +53,8 @@ const COUNTERS: [Series<Counters>; 4] = [
         Some(all.rows_written as f64)
     }),
 ];
-/// Session gauges. A value of zero has no series, so `max_connections` bounds the number of series.
+/// Gauges of the tenants' sessions. A value of zero gets no series, so only connected tenants have series.
+/// `max_connections` therefore limits their number.
 const SESSIONS: [Series<Load>; 3] = [
     ("tenant_connections", "Connections of the tenant's roles; absent while it has none", |load| {
         Some(f64::from(load.connections))
@@ -161,7 +162,7 @@ pub(super) mod tests {
     use super::*;
     use reeve_database::usage::load::Database;
 
-    /// Every series has a value. Tenant `n` has `n` ms of query time, and only the first is connected.
+    /// A sample in which every metric has a value. Tenant `n` has `n` ms of query time. Only tenant 1 is connected.
     pub(in crate::http) fn sample(tenants: u64) -> Sample {
         let mut sample = Sample::default();
         sample.report.disks.push(Disk {

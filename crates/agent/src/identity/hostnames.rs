@@ -15,19 +15,20 @@ use reeve_pki::certificate;
 
 use crate::config::{AdvertisedEndpoint, Config};
 
-/// The required and the certified host names of one instance. Clones share them.
+/// The host names that one instance needs, and the host names that its certificate has. Clones share this state.
 #[derive(Clone, Debug)]
 pub struct CertificateHostnames {
     endpoints: Arc<[AdvertisedEndpoint]>,
     wanted: Arc<BTreeSet<String>>,
     held: Arc<Mutex<BTreeSet<String>>>,
-    /// The server is external: its endpoints use the provider's certificate,
-    /// and `pg.crt` serves only the transfer listener.
+    /// Whether the server is external. If so, its endpoints use the provider's certificate, and only the transfer
+    /// listener uses `pg.crt`.
     is_external: bool,
 }
 
 impl CertificateHostnames {
-    /// Takes the required names from the configuration. No name counts as certified until [`Self::read`] is called.
+    /// Takes the required names from the configuration. The set of the certificate's names is empty until
+    /// [`Self::read`] is called.
     pub fn of(config: &Config) -> CertificateHostnames {
         let endpoints = config.advertised_endpoints();
         let is_external = config.external().is_some();
@@ -52,7 +53,7 @@ impl CertificateHostnames {
         self.wanted.iter().cloned().collect()
     }
 
-    /// Records the names in the current certificate. An unreadable certificate has none.
+    /// Records the names in the current certificate. An unreadable certificate counts as having no names.
     pub fn read(&self, chain_pem: &str) {
         let hosts = certificate::hosts(chain_pem).unwrap_or_default();
         *self.held.lock() = hosts.iter().map(|host| normalize(host)).collect();
@@ -64,7 +65,7 @@ impl CertificateHostnames {
     }
 
     /// The endpoints whose host is in the certificate, so that a client can verify them.
-    /// For an external server, all endpoints.
+    /// For an external server, returns all endpoints.
     pub fn verifiable(&self) -> Vec<AdvertisedEndpoint> {
         let held = self.held.lock();
         let endpoints = self

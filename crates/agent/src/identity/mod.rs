@@ -32,9 +32,10 @@ pub struct IdentityFiles {
 
 /// The pause between attempts to renew.
 const RENEW_PAUSE: Duration = Duration::from_secs(30);
-/// The longest sleep before the wall clock is read again. That clock can jump, and keeps running during a suspend.
+/// The longest sleep before the wall clock is read again. One long sleep could miss the time to renew, because the
+/// wall clock can jump, and keeps running while the machine is suspended.
 const CLOCK_POLL: Duration = Duration::from_secs(10);
-/// A certificate's times are rounded to seconds.
+/// The tolerance when comparing lifetimes, because a certificate's times are rounded to seconds.
 const ROUNDING: Duration = Duration::from_secs(2);
 /// A marker file. It exists once all new files of a swap are on disk.
 const SWAP: &str = "swap";
@@ -56,7 +57,7 @@ pub enum Error {
     Key(#[source] rcgen::Error),
     #[error("the join token is for another cluster, not the one that this agent belongs to")]
     OtherCluster,
-    #[error("the join token is for agent {token}, and this is agent {own}; create one with --name {own}")]
+    #[error("the join token is for agent {token}, but this is agent {own}; create a token with --name {own}")]
     OtherAgent { token: String, own: String },
     #[error(
         "this agent's certificate has expired; stop the agent, run `reeve-agent --config FILE join --token-file FILE` \
@@ -70,7 +71,7 @@ pub enum Error {
     #[error(
         "the identity in {} is incomplete or damaged: {why}. Stop the agent, create a token with \
          `reeve cluster join-token --role agent --name NAME --region REGION --out FILE`, run \
-         `reeve-agent --config CONFIG join --token-file FILE`, and start the agent. It keeps its data",
+         `reeve-agent --config CONFIG join --token-file FILE`, and start the agent. The agent keeps its data",
         folder.display()
     )]
     Damaged { folder: PathBuf, why: String },
@@ -93,7 +94,7 @@ impl IdentityFiles {
         FILES.iter().any(|name| self.path(name).exists())
     }
 
-    /// The agent's own identity, if all files can be used.
+    /// Checks that all certificates and keys are present and usable, and returns the agent's own identity.
     pub fn check(&self) -> Result<Credentials, Error> {
         let damaged = |why: String| Error::Damaged { folder: self.folder.clone(), why };
         if let Some(name) = FILES.iter().find(|name| !self.path(name).exists()) {
@@ -130,7 +131,7 @@ impl IdentityFiles {
         self.credentials().is_ok_and(|own| own.not_after() <= SystemTime::now())
     }
 
-    /// Roots that were rotated out. Stored records may have been signed under them.
+    /// The former root certificates. They are kept to verify stored records that were signed before a CA rotation.
     pub fn retired_roots_pem(&self) -> Result<String, Error> {
         Ok(self.read(RETIRED_ROOTS)?.unwrap_or_default())
     }
@@ -168,7 +169,8 @@ impl IdentityFiles {
         Ok(bytes.and_then(|bytes| String::from_utf8(bytes).ok()))
     }
 
-    /// Replaces files that must match each other. All new ones are on disk before the first is renamed.
+    /// Replaces files that must match each other. Writes all new files to disk before it renames any of them into
+    /// place.
     fn swap(&self, files: &[(&str, &str)]) -> Result<(), Error> {
         for (name, text) in files {
             self.write(&format!("{name}.next"), text)?;
@@ -209,7 +211,7 @@ impl IdentityFiles {
 
     fn forget_requests(&self) {
         for name in ["agent.key.new", "agent.csr.new", "pg.key.new", "pg.csr.new"] {
-            // They are not needed once the certificates are saved.
+            // These files are not needed once the certificates are saved.
             let _ = std::fs::remove_file(self.path(name));
         }
     }
@@ -244,8 +246,10 @@ impl IdentityFiles {
         Ok(format!("{} in group {} of region {}", joined.agent, joined.group, joined.region))
     }
 
-    /// Renews the certificates at half their lifetime. Renews at once if PostgreSQL's host names are wrong, the site
-    /// needs a longer lifetime to work offline, or the CA has changed. Runs as long as the agent does.
+    /// Renews the certificates at half their lifetime. Runs as long as the agent does.
+    ///
+    /// Renews at once if PostgreSQL's certificate has the wrong host names, or if the CA has changed. Also renews at
+    /// once if the agent's site needs longer-lived certificates to work without the registry.
     pub async fn keep_fresh(
         self,
         api: Api,
@@ -258,8 +262,8 @@ impl IdentityFiles {
             return;
         }
         let mut has_failed = false;
-        // The offline lifetime for which a renewal was already tried. It is tried only once: if the issuing CA expires
-        // soon, every new certificate is shorter than wanted, and the agent would renew without end.
+        // The offline lifetime that the agent has already tried to get. The agent tries only once for each lifetime.
+        // If the issuing CA expires soon, every new certificate expires too early, so further tries would never end.
         let mut renewed_for = None;
         let mut check = CaCheck::default();
         loop {
@@ -366,7 +370,7 @@ impl CaCheck {
     }
 }
 
-/// An external server has the provider's certificate, so there is nothing to reload.
+/// Makes PostgreSQL reload its TLS files. Does nothing for an external server, which uses the provider's certificate.
 async fn reload_tls(hosting: &Hosting) -> Result<(), reeve_database::Error> {
     match hosting.own() {
         Some(host) => host.config_files().reload_tls().await,
@@ -374,7 +378,8 @@ async fn reload_tls(hosting: &Hosting) -> Result<(), reeve_database::Error> {
     }
 }
 
-/// The lifetime that the registry gives this agent's certificates, if its site is to work offline.
+/// The lifetime that the registry gives this agent's certificates so that the agent's site can work offline. `None` if
+/// the site is not set up to work offline, or the call fails.
 async fn offline_lifetime(api: &Api) -> Option<Duration> {
     let response = api.access().who_am_i(WhoAmIRequest {}).await.ok()?;
     Duration::try_from(response.into_inner().certificate_lifetime?).ok()

@@ -35,7 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Logins by role name.
 type Logins = BTreeMap<String, Wanted>;
-/// `None` until the registry has answered. Until then a login ends only by expiring.
+/// The registry's latest list of logins, or `None` until the registry has answered. Without the list, the agent cannot
+/// see revocations, and enforces only the logins' expiry.
 type Latest = watch::Receiver<Option<Arc<Logins>>>;
 
 /// Starts the tasks, which run as long as the agent does.

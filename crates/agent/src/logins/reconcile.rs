@@ -1,4 +1,4 @@
-//! Makes the primary's roles match the registry's list of logins, and reports which of them work.
+//! Makes the primary's roles match the registry's list of logins, and reports which logins are ready.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,7 +33,8 @@ struct Reconciler {
     executor: Arc<StepExecutor>,
     /// Whether each tenant's reader role is ready, and when that was checked.
     readers: BTreeMap<TenantId, (Readiness, Instant)>,
-    /// When dropping each role last failed. The role may own a large object in a kept database.
+    /// The roles that could not be dropped, each with the time of the last failure. One cause is that the role owns a
+    /// large object in a database that was replaced and is kept under another name.
     undroppable: BTreeMap<String, Instant>,
     last_round: Instant,
     has_roles: bool,
@@ -54,7 +55,7 @@ pub(super) async fn run(executor: Arc<StepExecutor>, api: Api, mut latest: Lates
         }
         let wanted = latest.borrow_and_update().clone();
         let Some(wanted) = wanted.filter(|_| hosting.mode() == Mode::Primary && hosting.is_ready()) else {
-            // Another primary may create roles meanwhile.
+            // While this member is not the primary, another member may create roles. So assume that roles exist.
             reconciler.has_roles = true;
             continue;
         };
@@ -79,7 +80,7 @@ async fn report(api: &Api, statuses: HashMap<String, LoginStatus>) {
 }
 
 impl Reconciler {
-    /// Returns the statuses that the registry lacks.
+    /// Runs one round. Returns the statuses that differ from the statuses in the registry's list.
     async fn round(&mut self, wanted: &Logins) -> Result<HashMap<String, LoginStatus>, Error> {
         let executor = self.executor.clone();
         let hosting = &executor.hosting;
@@ -92,7 +93,7 @@ impl Reconciler {
         self.has_roles = !(existing.is_empty() && wanted.is_empty());
         for role in existing.iter().filter(|role| !wanted.contains_key(role.name.as_str())) {
             if let Err(error) = self.end(role).await {
-                warn!(%error, role = role.name.as_str(), "a login that has ended was not dropped; the agent keeps trying");
+                warn!(%error, role = role.name.as_str(), "an expired or revoked login was not dropped; the agent keeps trying");
             }
         }
 
@@ -102,15 +103,15 @@ impl Reconciler {
         let existing: BTreeMap<&str, &Role> =
             existing.iter().map(|role| (role.name.as_str(), role)).collect();
         let mut statuses = HashMap::new();
-        // Without HBA rules the tenant is being deleted, or has not arrived yet.
+        // Skip a tenant that has no HBA rules here. It is being deleted, or is not yet set up on this server.
         for login in wanted.values().filter(|login| hosting.has_rules(&login.tenant)) {
             let role = existing.get(login.role.as_str()).copied();
             let is_frozen = frozen.contains(login.tenant.as_str());
             let is_closed =
                 (hosting.external()).is_some_and(|external| external.admission().is_frozen(&login.tenant));
             match in_time(self.apply(login, role, is_frozen, is_closed)).await {
-                // Do not compare the warning. An older registry does not store it, so the status would be reported in
-                // every round.
+                // Do not compare the warning. An older registry does not store warnings, so the two statuses would
+                // always differ, and the agent would report the status in every round.
                 Ok(Some(status))
                     if (status.ready, &status.disabled_because)
                         != (login.status.ready, &login.status.disabled_because) =>
@@ -130,7 +131,7 @@ impl Reconciler {
         let hosting = &self.executor.hosting;
         if role.can_log_in {
             disable::one(hosting, &role.name).await?;
-            info!(role = role.name.as_str(), "disabled a login that has ended");
+            info!(role = role.name.as_str(), "disabled an expired or revoked login");
         }
         if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
             return Ok(());
@@ -145,7 +146,7 @@ impl Reconciler {
         dropped
     }
 
-    /// Creates or updates one login, and returns its status. `None`: the login has to wait.
+    /// Creates or updates one login, and returns its status. Returns `None` if the login cannot be set up yet.
     async fn apply(
         &mut self,
         login: &Wanted,
@@ -162,8 +163,8 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
-                    // No warning is lost here: `roles::warning` is empty for an account that can create read-only
-                    // logins.
+                    // Overwriting `warning` loses nothing. If the agent's account can create read-only logins,
+                    // `roles::warning` has returned an empty string.
                     warning = reeve_domain::access::database_login::printable(&found);
                     String::new()
                 }
@@ -202,8 +203,8 @@ impl Reconciler {
     }
 }
 
-/// Grants the tenant's reader role its missing privileges, unless the tenant `is_busy`.
-/// Then checks that it cannot write.
+/// Grants any missing privileges to the tenant's reader role, unless a step is running on the tenant (`is_busy`). Then
+/// checks that the role cannot write.
 async fn prepare_reader(
     executor: &StepExecutor,
     tenant: &TenantId,
@@ -215,7 +216,8 @@ async fn prepare_reader(
         return Ok(Readiness::Waiting);
     };
     if !statements.is_empty() {
-        // Take the tenant's lock, because a migration that changed the same catalog row at the same time would fail.
+        // Take the tenant's lock, so that no migration runs meanwhile. A migration would fail if it changed the same
+        // catalog row as one of these grants.
         let granting = server.in_one_transaction(tenant.as_str(), &statements);
         executor.with_tenant_lock_read_only(tenant, granting).await?;
     }

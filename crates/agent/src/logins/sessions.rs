@@ -1,6 +1,7 @@
-//! Ends the sessions of logins that have expired or are no longer listed. It runs on standbys too.
+//! Ends the sessions of logins that have expired or are no longer in the registry's list. This runs on standbys too.
 //!
-//! It needs neither the registry nor replication: the expiry is in the catalog, and each member gets the list itself.
+//! Expiry is enforced without the registry, because the expiry time is in PostgreSQL's catalog. Revocation is enforced
+//! without replication, because each member fetches the list from the registry itself.
 
 use std::time::Duration;
 
@@ -41,11 +42,11 @@ pub(super) async fn run(hosting: Hosting, mut latest: Latest) {
     }
 }
 
-/// Returns whether the server has any login's role.
+/// Ends the sessions of expired and revoked logins. Returns whether any personal login has a role on this server.
 async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
     let rows: Vec<(String, bool, Option<i32>)> =
         sqlx::query_as(hosting.server().fill(SESSIONS)).fetch_all(hosting.server()).await?;
-    // Read the list after the sessions, so that no session is checked against a list from before it began.
+    // Read the list after querying the sessions. A list that is older than a session might not have its login yet.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
     let over = rows.iter().filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));

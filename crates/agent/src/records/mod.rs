@@ -1,10 +1,10 @@
-//! Stores the registry's signed records of what this agent hosts, for rebuilding a lost registry.
+//! Stores the registry's signed records of this agent's group and tenants. They are used to rebuild a lost registry.
 //!
 //! ```text
 //! link ── records ─► writer thread ─► verify ─► newer? ─► one file for each tenant: crc32c | record
 //! ```
-//! A lock on the folder allows one process at a time. Records are saved in the order in which they arrive. After one
-//! fails, no more are saved until the next session.
+//! A lock ensures that only one process uses the folder. Records are saved in the order in which they arrive. If a
+//! record cannot be saved, no further records are saved until the agent reconnects to the registry.
 
 #[cfg(test)]
 mod tests;
@@ -71,7 +71,7 @@ struct RecordSummary {
     gone: bool,
     /// Set only for a hosted tenant.
     tenant_summary: Option<TenantSummary>,
-    /// The group that the record describes, or on which its tenant is placed.
+    /// In a group's record, that group. In a tenant's record, the group on which the tenant is placed.
     group: Option<Name>,
 }
 
@@ -99,7 +99,7 @@ pub struct RecordStore {
     agent: String,
     verifier: RecordVerifier,
     held: Mutex<BTreeMap<String, RecordSummary>>,
-    /// One record is written at a time, so that an older one never comes after a newer one.
+    /// Held while a record is written, so that an older record never overwrites a newer record.
     writing: Mutex<()>,
     _lock: File,
 }
@@ -107,8 +107,8 @@ pub struct RecordStore {
 impl RecordStore {
     /// Opens the records of an agent's folder.
     ///
-    /// A damaged file is deleted. An intact file that fails verification is kept, because the agent may trust the wrong
-    /// root certificate. In both cases the registry sends the record again.
+    /// A damaged file is deleted. An intact file that fails verification is kept, because the record may be valid and
+    /// the agent's root certificate may be wrong. In both cases the registry sends the record again.
     pub fn open(data_dir: &Path, agent: &str, verifier: RecordVerifier) -> Result<RecordStore, Error> {
         let folder = data_dir.join("records");
         let failed = |source| Error::Disk { path: folder.clone(), source };
@@ -141,8 +141,8 @@ impl RecordStore {
         })
     }
 
-    /// Saves a record if the registry signed it for this agent and it is newer than the stored one. It is on disk when
-    /// this returns. Returns whether it was newer.
+    /// Verifies that the registry signed the record for this agent. Then writes the record durably, if it is newer
+    /// than the stored version. Returns whether the record was written.
     pub fn keep(&self, signed: &SignedRecord) -> Result<bool, Error> {
         let (statement, _) = self.verifier.open(signed)?;
         if statement.agent.as_str() != self.agent {
@@ -168,7 +168,7 @@ impl RecordStore {
     }
 
     fn path(&self, subject: &Subject) -> PathBuf {
-        // Ids and names are made of letters, digits, '-' and '_'.
+        // Ids and names are safe in a file name: they contain only letters, digits, '-' and '_'.
         self.folder.join(match subject {
             Subject::Group(name) => format!("group-{name}.record"),
             Subject::Tenant(id) => format!("{id}.record"),
@@ -250,13 +250,13 @@ impl RecordWriter {
         }
     }
 
-    /// Resumes saving for a new session, and lists the stored records. The registry sends the others again.
+    /// Resumes saving for a new session, and lists the stored records. The registry resends any that are missing.
     pub fn begin(&self) -> Vec<HeldRecord> {
         self.counts.stopped.store(false, Ordering::SeqCst);
         self.store.held()
     }
 
-    /// The tenants that have a record, each with whether it is deleted.
+    /// The tenants that have a record. The flag is true for a deleted tenant.
     pub fn tenants(&self) -> Vec<(TenantId, bool)> {
         let held = self.store.held.lock();
         let ids = held.iter().filter_map(|(subject, held)| {
@@ -338,7 +338,7 @@ pub fn export(data_dir: &Path, agent: &str, file: &Path) -> anyhow::Result<usize
 }
 
 /// The slug and the id of each hosted tenant.
-/// The signatures are not checked, so that it works with expired certificates.
+/// This function does not check the signatures, so it works even if the certificates have expired.
 pub(crate) fn hosted_slugs(data_dir: &Path) -> io::Result<Vec<(String, TenantId)>> {
     let stored = files(&data_dir.join("records"))?.into_iter();
     let hosted = stored.filter_map(|(_, signed)| match signed_record::read(&signed?).ok()?.said {

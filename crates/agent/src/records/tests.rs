@@ -143,7 +143,7 @@ fn a_crash_between_writing_and_renaming_keeps_the_previous_record() {
     let fixture = Fixture::new();
     let (old, new) = (fixture.record(1, 7), fixture.record(1, 8));
     fixture.open().unwrap().keep(&old).unwrap();
-    // The crash leaves a temporary file with none, half or all of the new record.
+    // Simulate the crash: leave a temporary file that is empty, half written, or complete.
     let body = rmp_serde::to_vec_named(&new).unwrap();
     let intact = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     let draft = fixture.file(1).with_file_name(format!(".{:032x}.draft", 1));
@@ -160,7 +160,7 @@ fn a_crash_between_writing_and_renaming_keeps_the_previous_record() {
 }
 
 #[test]
-fn a_file_is_deleted_whichever_byte_is_damaged() {
+fn a_file_with_any_damaged_byte_is_deleted() {
     let fixture = Fixture::new();
     fixture.open().unwrap().keep(&fixture.record(1, 7)).unwrap();
     fixture.open().unwrap().keep(&fixture.record(2, 9)).unwrap();
@@ -212,7 +212,7 @@ fn a_file_of_another_cluster_is_ignored_until_a_valid_record_replaces_it() {
     let store = fixture.open().unwrap();
     assert!(
         store.is_empty(),
-        "the foreign record must be ignored, or its revision would block the valid one"
+        "the foreign record must be ignored, or its revision would block the valid record"
     );
     assert!(fixture.file(1).exists(), "the file must be kept, as it may be valid under another root");
     let signed = fixture.record(1, 7);
@@ -233,7 +233,7 @@ fn two_agents_never_write_into_one_folder() {
 }
 
 #[test]
-fn two_writers_at_once_leave_the_newest_record_of_each_tenant() {
+fn concurrent_writers_keep_the_newest_record_of_each_tenant() {
     const NEWEST: u64 = 12;
     let fixture = Fixture::new();
     let store = fixture.open().unwrap();
@@ -250,7 +250,7 @@ fn two_writers_at_once_leave_the_newest_record_of_each_tenant() {
     });
     assert_eq!(revisions(&store), [NEWEST, NEWEST]);
     drop(store);
-    assert_eq!(revisions(&fixture.open().unwrap()), [NEWEST, NEWEST], "the files match");
+    assert_eq!(revisions(&fixture.open().unwrap()), [NEWEST, NEWEST], "the files are the newest too");
 }
 
 #[test]
@@ -287,7 +287,8 @@ fn an_impossible_revision_is_rejected_and_blocks_no_valid_record() {
     assert_eq!(revisions(&store), [7]);
     drop(store);
 
-    // An earlier release may have saved a record with such a revision. It is ignored, so a valid one can replace it.
+    // An earlier release may have saved a record with such a revision. The store ignores that record, so a valid
+    // record can replace it.
     let body = rmp_serde::to_vec_named(&fixture.record(1, u64::MAX)).unwrap();
     let intact = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
     fs::write(fixture.file(1), intact).unwrap();

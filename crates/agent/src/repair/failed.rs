@@ -1,15 +1,16 @@
-//! Detects findings that return after a repair, so that an operator is warned once about each.
+//! Detects findings that come back after a repair, so that the agent can log one warning for each finding.
 
 use std::collections::BTreeMap;
 
 use reeve_domain::tenant::isolation::ObservedFinding;
 
-/// How many rounds have found each open finding that should have been repaired.
+/// For each open finding that the agent repairs automatically, the number of rounds in which it appeared.
 #[derive(Debug, Default)]
 pub struct FailedRepairs(BTreeMap<ObservedFinding, u32>);
 
 impl FailedRepairs {
-    /// Counts these findings, and returns those that were found for the second time. They need an operator.
+    /// Counts these findings, and returns the findings that appear for the second time. Their repair did not last, so
+    /// an operator must investigate.
     pub fn note<'a>(
         &mut self,
         found: &[&'a ObservedFinding],

@@ -9,8 +9,11 @@ use super::alter;
 use crate::credentials::Login;
 use crate::hosting::Hosting;
 
-/// The roles of tenant `$1` that can log in or have a password. Personal logins with an expiry and the temporary logins
-/// of side databases are left out. Where `{roles}` is `pg_roles`, every password reads as asterisks and does not count.
+/// The roles of tenant `$1` that can log in or have a password. Leaves out personal logins that have an expiry, and
+/// the temporary logins of side databases.
+///
+/// `{roles}` may be `pg_roles`, which shows every password as asterisks. The query then finds only the roles that can
+/// log in.
 const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM {roles} \
     WHERE left(rolname, 14) = $1 AND oid IN {our_roles} AND (rolcanlogin OR rolpassword <> '********') \
     AND NOT (rolname ~ '_new_[0-9a-f]{16}$' AND rolname IN (SELECT datname FROM pg_database)) \
@@ -18,9 +21,11 @@ const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM {roles} \
 
 /// Disables each of the tenant's roles that should not log in.
 ///
-/// While the tenant has HBA rules, the roles `_a` and `_b` are left alone if they are enabled: only an operator may
-/// lock a tenant out. If one of them is already disabled, its password is removed. No role is ever enabled here, since
-/// an operator may have disabled it to keep an intruder out.
+/// The tenant's services log in as the roles `_a` and `_b`. While the tenant has HBA rules, this function never
+/// disables these two roles, because only an operator may lock a tenant out. If either role is already disabled and
+/// should not log in, its password is removed.
+///
+/// This function never enables a role, because an operator may have disabled the role to keep an intruder out.
 pub(super) async fn close(hosting: &Hosting, tenant: &TenantId) -> Result<bool, Error> {
     let wanted = hosting.desired_logins().checksums();
     let is_open = hosting.has_rules(tenant);
@@ -41,7 +46,7 @@ pub(super) async fn close(hosting: &Hosting, tenant: &TenantId) -> Result<bool, 
     alter(hosting, tenant, &statements).await
 }
 
-/// Resets the active login's password to the registry's.
+/// Resets the active login's password to the password that the registry stores.
 pub(super) async fn set_password(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result<bool, Error> {
     let role = Ident::role(tenant, login.slot.ending());
     if !hosting.desired_logins().checksums().contains_key(role.as_str()) {

@@ -1,6 +1,7 @@
-//! Sets a tenant's login again from the registry, after the provider's failover has lost its password or `LOGIN`.
+//! Restores a tenant's login with the password from the registry. A failover at the provider can lose a recent change
+//! to the role's password or to its `LOGIN` attribute.
 //!
-//! Admission is a separate privilege, so a suspended tenant stays suspended.
+//! A suspended tenant stays suspended, because this repair does not grant `CONNECT`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +21,15 @@ use crate::executor::StepExecutor;
 use crate::steps;
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
-/// The first pause between attempts. Later ones are longer, because each password fetch writes an audit record.
+/// The first pause between attempts. Later pauses are longer, because each password fetch writes an audit record.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs as long as the agent does. `repairs_changed`: also reset a password that was changed on the running server.
-/// That stands in for the repair of rule F11, whose check needs an account that can read password verifiers.
+/// Restores broken logins for as long as the agent runs.
+///
+/// If `repairs_changed` is true, also resets a password that was changed on the running server. Isolation rule F11
+/// normally detects such a change, but only if the agent's account can read password verifiers.
 pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_changed: bool) {
     let mut retries: BTreeMap<TenantId, Backoff> = BTreeMap::new();
     loop {
@@ -42,12 +45,12 @@ pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_cha
             match set_again(&executor, &tenant, how).await {
                 Ok(is_set) => {
                     if is_set {
-                        warn!(%tenant, ?how, "the server rejected a tenant's login; set it again from the registry");
+                        warn!(%tenant, ?how, "the server rejected a tenant's login; the agent restored it from the registry");
                     }
                     health.note_login_set(&tenant);
                 }
                 Err(error) => {
-                    warn!(%tenant, %error, "cannot set a rejected login again");
+                    warn!(%tenant, %error, "cannot restore a login that the server rejects");
                     let retry = retries.entry(tenant);
                     retry
                         .or_insert_with(|| Backoff::between(FIRST_PAUSE, LONGEST_PAUSE))
@@ -60,7 +63,8 @@ pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_cha
 
 async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin) -> Result<bool, Error> {
     let hosting = &executor.hosting;
-    // Under the lock, no rotation can retire the login between the fetch and the change.
+    // This runs under the tenant's lock, so no rotation can retire the login after its password is fetched and before
+    // it is enabled.
     let work = async {
         if !hosting.has_rules(tenant) || !super::is_ours(hosting.server(), tenant).await? {
             return Ok(false);
@@ -73,14 +77,15 @@ async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin)
         let fetched = executor.credentials.fetch(tenant, CredentialSelector::InForce).await;
         let login = fetched.map_err(|error| Error::retry("CREDENTIAL", error))?;
         if closes_other {
-            // The lost rotation had retired the other login, perhaps because its password had leaked. Disable it again.
+            // The failover may have undone a rotation, and so enabled the former login again. Disable that login,
+            // because its password may have leaked.
             let former = login.slot.other().ending();
             hosting.desired_logins().revoke(tenant, former)?;
             steps::disable_login(hosting, &Ident::role(tenant, former)).await?;
         }
         if how == BrokenLogin::Lost {
-            // End this login's sessions too. If two rotations were lost, those sessions were opened with a retired
-            // password.
+            // End the active login's sessions too. Rotations alternate between two logins. So if the failover undid
+            // two rotations, these sessions were opened with a retired password.
             steps::disable_login(hosting, &Ident::role(tenant, login.slot.ending())).await?;
         }
         logins::enable(hosting, tenant, &login).await

@@ -1,7 +1,8 @@
 //! Repairs isolation findings for the rules that the configuration lists, after rechecking the catalogs.
 //!
-//! The caller holds the tenant's lock during its repair, as for a step. Each function returns whether it changed
-//! anything. On a shared server only Reeve's own roles and databases are changed, and no privilege is ever granted.
+//! The caller must hold a tenant's lock while that tenant is repaired, as a step does. Each function returns whether
+//! it changed anything. On a shared server, a repair changes only Reeve's own roles and databases, and never grants a
+//! privilege.
 
 pub(crate) mod failed;
 mod logins;
@@ -25,28 +26,34 @@ use crate::hosting::Hosting;
 
 pub use crate::config::REPAIRABLE;
 
-/// The shared databases and the agent's role, none of which should have settings of its own.
+/// The shared databases and the agent's role. They should have no per-database or per-role settings.
 const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_agent"];
 
-/// Lists the roles and databases in `$1` that have settings. If `$2` is true, also lists `ALTER ROLE ALL`. Skips a
-/// superuser's `log_statement=all`, and the allowed roles in `$3` except the agent's own.
+/// Lists the roles and databases in `$1` that have settings. If `$2` is true, also lists the settings of `ALTER ROLE
+/// ALL`. Skips a superuser whose only setting is `log_statement=all`. Also skips the allowed roles in `$3`, except
+/// `ctl_agent`.
 const WITH_SETTINGS: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_role_setting s \
     LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole \
     WHERE (r.rolname = ANY ($1) OR d.datname = ANY ($1) OR $2 AND s.setrole = 0 AND s.setdatabase = 0) \
     AND (r.rolname IS NULL OR r.rolname <> ALL ($3) OR r.rolname = 'ctl_agent') \
     AND NOT (s.setdatabase = 0 AND coalesce(r.rolsuper, false) AND s.setconfig = '{log_statement=all}') \
     AND CASE s.setrole WHEN 0 THEN s.setdatabase = 0 OR s.setdatabase IN {our_databases} ELSE s.setrole IN {our_roles} END";
-/// Terminates the tenant's sessions in other databases, other roles' sessions in the tenant's database, and the
-/// tenant's sessions without TLS or from a forbidden address. The temporary login of a side database (`_new_`) may stay
-/// in that database. `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
+/// Terminates three kinds of session:
+/// - the tenant's sessions in other databases;
+/// - other roles' sessions in the tenant's database;
+/// - the tenant's sessions that lack TLS or come from a forbidden address.
+///
+/// The temporary login of a side database (`_new_`) may stay connected to that side database. `$1`: the tenant. `$2`:
+/// exempt roles. `$3`: the allowed address ranges.
 const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND NOT coalesce(a.usename = a.datname AND a.datname ~ '_new_[0-9a-f]{16}$' AND (a.client_addr IS NULL OR s.ssl), false) \
     AND (left(a.usename, 14) = $1 OR a.datname = $1) AND (a.datname IS DISTINCT FROM $1 \
         OR coalesce(substring(a.usename::text from '^(t_[0-9a-f]{12})(?:_(?:a|b|ddl|mig|r[ow][0-9a-f]{12}))?$'), '') <> $1 \
         OR (a.client_addr IS NOT NULL AND (NOT s.ssl OR NOT a.client_addr <<= ANY ($3::text[]::inet[]))))";
-/// Terminates sessions of roles that belong to no tenant, if the role was dropped, or the session is in the canary
-/// database, replicates, or lacks TLS. `$1`: exempt roles.
+/// Terminates the forbidden sessions of roles that belong to no tenant. A session is forbidden if it is connected to
+/// the canary database, is a replication connection, or lacks TLS. It is also forbidden if its role was dropped. `$1`:
+/// exempt roles.
 const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
@@ -54,8 +61,9 @@ const END_OTHER_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_sta
     AND coalesce(a.usename::text, '') !~ '^t_[0-9a-f]{12}(_(a|b|ddl|mig|r[ow][0-9a-f]{12}))?$' \
     AND (a.usename IS NULL OR a.datname = 'ctl_canary' OR a.backend_type = 'walsender' \
         OR a.client_addr IS NOT NULL AND NOT s.ssl)";
-/// For a shared server. Terminates other roles' sessions in Reeve's database `$1`. Also terminates the sessions of
-/// tenant `$1` in other databases, and, if `$4` is true, those without TLS. `$2`: exempt roles. `$3`: exempt databases.
+/// Terminates forbidden sessions on a shared server. `$1` names a tenant or the canary database. The query ends other
+/// roles' sessions in that database, and the tenant's sessions in other databases. If `$4` is true, it also ends the
+/// tenant's sessions that lack TLS. `$2`: exempt roles. `$3`: exempt databases.
 const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND a.state IS DISTINCT FROM 'starting' \
@@ -64,7 +72,7 @@ const END_SHARED_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_st
         THEN (left(a.datname, 14) = $1 AND a.datid IN {our_databases} OR a.datname = ANY ($3)) IS NOT true \
             OR $4 AND a.client_addr IS NOT NULL AND NOT s.ssl \
         ELSE (a.datname = $1 OR left(a.datname, 14) = $1) AND a.datid IN {our_databases} END";
-/// Terminates the tenant's sessions that have uncommitted writes. They may have locked its roles' catalog rows.
+/// Terminates the tenant's sessions that have uncommitted writes. They may hold locks that block `ALTER ROLE`.
 const END_WRITERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE left(usename, 14) = $1 AND backend_xid IS NOT NULL AND usesysid IN {our_roles}";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
@@ -94,7 +102,7 @@ pub async fn instance(
             changed = true;
         }
     }
-    // Terminate sessions last, since one may have connected just before the repairs above.
+    // Terminate sessions last, because a client may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let ended = sqlx::query(END_OTHER_SESSIONS)
             .bind(allowed.all_roles(hosting.server()))
@@ -105,7 +113,8 @@ pub async fn instance(
     Ok(changed)
 }
 
-/// Repairs the canary database. On a shared server, it is Reeve's only object that belongs to no tenant.
+/// Repairs the canary, an unused database that no tenant may connect to. On a shared server, it is Reeve's only
+/// database that belongs to no tenant.
 async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
     let server = hosting.server();
     let canary = server.canary();
@@ -119,7 +128,7 @@ async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Ru
     Ok(changed)
 }
 
-/// Repairs one tenant's findings of these rules.
+/// Repairs one tenant's violations of these rules.
 pub async fn tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,
@@ -143,7 +152,7 @@ pub async fn tenant(
     if let Some(login) = login.filter(|_| rules.contains(&Rule::Password)) {
         changed |= logins::set_password(hosting, tenant, login).await?;
     }
-    // Terminate sessions last, since one may have connected just before the repairs above.
+    // Terminate sessions last, because a client may have connected just before the repairs above.
     if rules.contains(&Rule::Session) || rules.contains(&Rule::Clear) {
         let Some(host) = hosting.own() else {
             return Ok(end_shared_sessions(hosting.server(), allowed, tenant.as_str()).await? || changed);
@@ -197,7 +206,8 @@ async fn reset_settings(
     alter(hosting, tenant, &statements).await
 }
 
-/// The statements that reset the settings of these roles and databases, and optionally those of `ALTER ROLE ALL`.
+/// Builds the statements that reset the settings of these roles and databases. If `of_every_role` is true, they also
+/// reset the settings that were made with `ALTER ROLE ALL`.
 async fn resets(
     hosting: &Hosting,
     allowed: &AllowedObjects,
@@ -221,7 +231,8 @@ async fn resets(
     Ok(with_settings.into_iter().flat_map(reset).collect())
 }
 
-/// Alters a tenant's roles. After a lock timeout, terminates the tenant's writing sessions and tries once more.
+/// Alters a tenant's roles. After a lock timeout, terminates the tenant's sessions that have uncommitted writes, and
+/// tries once more.
 async fn alter(hosting: &Hosting, tenant: &TenantId, statements: &[Statement]) -> Result<bool, Error> {
     if statements.is_empty() {
         return Ok(false);

@@ -14,7 +14,7 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use tokio::time::Instant;
 
-/// Tracks how long the registry has had the findings on each deleted tenant's leftovers, and the failed removals.
+/// Tracks, for each deleted tenant, how long the registry has known about its leftovers. Also tracks failed removals.
 #[derive(Debug)]
 pub struct OrphanReaper {
     pause: Duration,
@@ -25,14 +25,16 @@ pub struct OrphanReaper {
 }
 
 impl OrphanReaper {
-    /// `pause` is the first pause after a failed removal. `after` is how long leftovers are reported first; with `None`
-    /// they are never removed. A tenant that has a role or database in `allowed` is left alone.
+    /// `pause` is the first pause after a failed removal. `after` is how long leftovers must have been reported before
+    /// they are removed. If `after` is `None`, they are never removed. A tenant that has a role or database in
+    /// `allowed` is left alone.
     pub fn new(pause: Duration, after: Option<Duration>, allowed: AllowedObjects) -> OrphanReaper {
         OrphanReaper { pause, after, allowed, reported_at: BTreeMap::new(), retries: BTreeMap::new() }
     }
 
     /// The tenants whose leftovers should be removed now. `gone` has the tenants that a signed record shows as deleted.
-    /// `accepted` has the findings that the registry has stored, or is `None` while a round is not acknowledged.
+    /// `accepted` has the findings that the registry has stored. It is `None` while the agent is waiting for the
+    /// registry to acknowledge a report.
     pub fn due(
         &mut self,
         found: &[ObservedFinding],
@@ -108,7 +110,7 @@ mod tests {
         }
     }
 
-    /// A reaper that is called at given seconds. Tenants 1 and 3 are deleted.
+    /// A reaper with a simulated clock: each call gives the time in seconds. Tenants 1 and 3 are deleted.
     struct Fixture {
         reaper: OrphanReaper,
         began: Instant,
@@ -147,10 +149,10 @@ mod tests {
         ];
         let all = Some(&found[..]);
         let mut rounds = Fixture::of(Some(HOUR), AllowedObjects::default());
-        assert_eq!(rounds.due(&found, None, 0), [], "not acknowledged yet");
+        assert_eq!(rounds.due(&found, None, 0), [], "the registry has not acknowledged the report yet");
         assert_eq!(rounds.due(&found, all, 4_000), [], "the wait begins");
         assert_eq!(rounds.due(&found, all, 7_599), []);
-        assert_eq!(rounds.due(&found, None, 7_600), [], "a round is pending");
+        assert_eq!(rounds.due(&found, None, 7_600), [], "the latest report is not acknowledged yet");
         assert_eq!(rounds.due(&found, all, 7_600), ids(&[1]));
         // The wait starts again for leftovers that disappear and return.
         assert_eq!(rounds.due(&[], all, 7_601), []);

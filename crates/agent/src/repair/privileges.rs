@@ -15,8 +15,8 @@ const COMMON: [(&str, &str); 4] = [
     ("template1", "ctl_agent"),
     (CANARY, "ctl_owner"),
 ];
-/// The grantees on database `$1` that are not its tenant's roles, or have a grant option. `$2`: exempt roles. A null
-/// grantee is `PUBLIC`.
+/// Lists the wrong grants on database `$1`: grants to roles outside its tenant, and grants with a grant option. `$2`:
+/// exempt roles. A null grantee means `PUBLIC`.
 const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_database d \
     CROSS JOIN LATERAL aclexplode(coalesce(d.datacl, acldefault('d', d.datdba))) a \
     LEFT JOIN pg_roles r ON r.oid = a.grantee \
@@ -34,7 +34,7 @@ pub(super) async fn of_instance(hosting: &Hosting, allowed: &AllowedObjects) -> 
 }
 
 /// Repairs the owner and privileges of a tenant's database, and the privileges on its catalogs. Also restores the
-/// owners of the shared databases, which one of its roles may have taken.
+/// owners of the shared databases, because one of the tenant's roles may have become their owner.
 pub(super) async fn of_tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,
@@ -46,7 +46,8 @@ pub(super) async fn of_tenant(
     }
     let mut changed = restore_common_owners(hosting).await?;
     changed |= revoke(hosting, allowed, tenant.as_str()).await?;
-    // Without HBA rules the tenant is not served here. An operator may have restored its database on purpose.
+    // A tenant without HBA rules is not served here. An operator may have restored its database on purpose, so leave
+    // the owner and the catalogs unchanged.
     if !hosting.has_rules(tenant) {
         return Ok(changed);
     }
@@ -103,8 +104,8 @@ pub(super) async fn revoke(
         return Ok(false);
     }
     let name = quoted(database);
-    // Revoke grant options first, with CASCADE.
-    // Otherwise a privilege that was passed on could be revoked only by its grantor.
+    // Revoke grant options first, with CASCADE, to remove the privileges that a grantee has passed on to other roles.
+    // Only that grantee could revoke those privileges directly.
     let mut statements: Vec<Statement> = Vec::new();
     for (role, _) in open.iter().filter(|(_, grantable)| *grantable) {
         let from = grantee(role.as_deref());

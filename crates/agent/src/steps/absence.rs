@@ -5,7 +5,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
 
-/// Fails with a list of what is left, if anything is.
+/// Fails if any of these objects still exists. The error lists the leftovers.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     let (hosting, id) = (context.hosting, &context.tenant.id);
     let mut left = Vec::new();

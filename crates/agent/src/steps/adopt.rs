@@ -13,7 +13,8 @@ use reeve_proto::v1::{DatabaseLoaded, step_report};
 
 use super::{Context, database, relocate, roles};
 
-/// The collations of the database and its indexes whose library version here differs from the recorded one.
+/// Lists the collations whose version on this host differs from the version that the catalog records. Checks the
+/// database's default collation, and every collation that an index uses.
 const CHANGED_COLLATIONS: &str = "SELECT 'the default collation' FROM pg_catalog.pg_database \
     WHERE datname = pg_catalog.current_database() \
       AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid) \
@@ -34,8 +35,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
-    // The archive may end while the database was still empty: before its first migration, or before a loaded database
-    // replaced it.
+    // The WAL archive may end at a time when the database was still empty. That happens if it ends before the first
+    // migration, or before a loaded database replaced the empty database.
     let (schema_version, schema_checksum) =
         reeve_database::backup::schema_of(hosting.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {
@@ -47,13 +48,13 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     drop(session);
     if let Some(collation) = changed {
         let why = format!(
-            "{collation} has another version on this host, so its indexes may give wrong results; run the recovery \
+            "{collation} has a different version on this host, so its indexes may give wrong results; run the recovery \
              again, which reloads this tenant and rebuilds the indexes"
         );
         return Err(Error::permanent("COLLATION_CHANGED", why));
     }
 
-    // A move or a migration may have been under way.
+    // A move or a migration may have been running when the archive ended. Undo any temporary state that it left.
     relocate::unfreeze(context).await?;
     hosting.reopen_after_move(tenant).await?;
     migrator::disable(hosting.server(), tenant).await?;

@@ -1,4 +1,4 @@
-//! Deletes everything that a store holds of a tenant, whether or not the registry lists it.
+//! Deletes all of a tenant's objects from a backup store, including objects that the registry does not list.
 
 use reeve_database::Error;
 use reeve_database::progress::Progress;
@@ -10,7 +10,7 @@ use reeve_storage::backup::{check_mounted, delete_folder, folders};
 use super::Services;
 use crate::stores::access;
 
-/// Returns a line for the step's proof.
+/// Erases the tenants `ids` from one store. Returns a line for the step's proof.
 pub(crate) async fn from_store(
     services: &Services,
     order: &StoreToErase,
@@ -25,7 +25,7 @@ pub(crate) async fn from_store(
     let mut count = 0;
     for id in ids {
         let folder = format!("tenants/{id}");
-        // Delete the key first, so that whatever an interruption leaves cannot be decrypted.
+        // Delete the key first. If the step is then interrupted, the remaining objects cannot be decrypted.
         store.delete(&format!("{folder}/key")).await?;
         for name in folders(&store, &folder).await? {
             delete_folder(&store, &format!("{folder}/{name}")).await?;

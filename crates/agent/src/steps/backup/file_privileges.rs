@@ -1,6 +1,6 @@
-//! Finds the privileges that a channel's files give an imported database.
+//! Works out which privileges an imported database should have, according to its channel's migration files.
 //!
-//! It runs the files in the tenant's own database, which is still empty, and reads the resulting privileges.
+//! The agent runs the files in the tenant's own database, which is still empty, and reads the resulting privileges.
 //! The imported database replaces that database afterwards.
 
 use std::collections::BTreeSet;
@@ -20,15 +20,15 @@ const OBJECTS: &str = "SELECT pg_catalog.concat_ws(' ', nspname, name) FROM pg_c
         UNION SELECT proname FROM pg_catalog.pg_proc WHERE pronamespace = n.oid) AS objects (name) \
     WHERE nspname !~ '^(pg_|_reeve|information_schema$)'";
 
-/// What the files have built.
+/// The result of running the migration files in the empty database.
 struct Built {
     statements: Vec<String>,
     /// How many of the objects that the files built are missing from the imported database.
     unmatched: usize,
 }
 
-/// Returns the statements that give the database of `session` the privileges that the channel's files would have given
-/// it at its schema version.
+/// Returns the statements that set the privileges in the imported database, to which `session` is connected. The
+/// privileges match the result of running the channel's files up to that database's schema version.
 pub(super) async fn find(
     context: &Context<'_>,
     channel: &Channel,
@@ -44,8 +44,8 @@ pub(super) async fn find(
     let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
     let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
-    // Try again without the tenant's `search_path`. On the source, the files may have run before that was set, and so
-    // have created their objects in other schemas.
+    // If the files failed or built different objects, try again without the tenant's `search_path`. On the source,
+    // the files may have run before `search_path` was set, so their objects may be in other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
         let other = build(context, &tenant, &imported).await;

@@ -31,10 +31,12 @@ use crate::steps::{Context, backup};
 use crate::stores::access;
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// The limit for a list in the proof's last line. The CLI shows that line, and an operation truncates it at 400 bytes.
+/// The size limit for a list in the proof's last line, which the CLI shows. The registry truncates that line at 400
+/// bytes.
 const SUMMARY_BYTES_MAX: usize = 250;
 
-/// Whether a session in the database `$1` is running a statement, and not sleeping or waiting for a lock or its client.
+/// Whether any session in the database `$1` is running a statement. Ignores sessions that are sleeping, waiting for a
+/// lock, or waiting for their client.
 const IS_WORKING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = $1 AND state = 'active' \
     AND coalesce(wait_event_type, '') NOT IN ('Client', 'Lock', 'Timeout'))";
 
@@ -48,7 +50,7 @@ pub(super) async fn load(services: &Services, context: &Context<'_>, order: &Loa
         return loaded.map(Outcome::Done);
     };
     if let Err(error) = side.remove().await {
-        warn!(%error, database = side.name(), "a side database stays until the next attempt or the undo");
+        warn!(%error, database = side.name(), "cannot drop a side database; the next attempt or the undo will drop it");
     }
     Err(match (&order.source, error.code()) {
         (_, "53100") => Error::permanent("NO_SPACE", error),
@@ -91,8 +93,8 @@ async fn load_into(
         upload_channel: upload_channel.as_deref(),
         catalog_edits: context.hosting.own().map(|_| &catalog_edits::FOR_RESTORE),
         order,
-        // When masking, ignore the backup's rows of generated columns and materialized views:
-        // they come from unmasked values.
+        // The backup also stores the contents of generated columns and materialized views. Ignore them when masking,
+        // because they were computed from unmasked values.
         row_sets: recorded.filter(|_| masker.is_none()).map_or(&[], |recorded| &recorded.rows),
         accepts_differences: order.accept_differences,
     };
@@ -132,7 +134,7 @@ async fn load_into(
     Ok(proof.with_warnings(&warnings))
 }
 
-/// Grants what the tenant's logins need, and records the schema version of an upload.
+/// Grants the privileges that the tenant's logins need. For an uploaded dump, also records the schema version.
 async fn prepare_for_use(
     context: &Context<'_>,
     order: &LoadDatabase,
@@ -142,8 +144,8 @@ async fn prepare_for_use(
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
-        // A restore must work without the channel's files, so fall back to a default setup. The migration tool's
-        // history table is then unknown, and stays writable.
+        // A restore must work without the channel's files, so fall back to a default setup. The agent then does not
+        // know which table holds the migration tool's history, so that table stays writable.
         let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {
@@ -151,7 +153,8 @@ async fn prepare_for_use(
         }
         return privileges::grant(session, &setup).await;
     }
-    // Check the differences first: if the migration history table is missing, that is the more useful error.
+    // Check the differences before recording the schema version. If the migration history table is missing, this
+    // check gives the more useful error.
     differences.check(order.accept_differences)?;
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
@@ -172,8 +175,9 @@ async fn prepare_for_use(
     }
 }
 
-/// Renumbers the database's versions to match the tenant's channel, which may have changed since the backup. A
-/// ledger that does not fit the channel is left unchanged, because a restore must not depend on the channel.
+/// Renumbers the versions in the database's ledger of applied migrations to match the tenant's channel. The channel
+/// may have changed since the backup. If the ledger does not fit the channel, it is left unchanged, because a restore
+/// must not depend on the channel.
 async fn find_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -193,7 +197,7 @@ async fn find_versions(
     Ok(())
 }
 
-/// Returns the number of indexes that passed.
+/// Checks the indexes with amcheck, and runs `ANALYZE`. Returns the number of indexes that passed.
 async fn check_and_analyze(
     context: &Context<'_>,
     side: &SideDatabase<'_>,
@@ -236,7 +240,7 @@ fn proof(loaded: v1::DatabaseLoaded, compared: &str, indexes: usize, differences
     Proof { lines, schema: None, result: Some(v1::step_report::Result::DatabaseLoaded(loaded)) }
 }
 
-/// The dump, and its manifest and repository if it is a backup.
+/// Opens the dump. For a backup, also returns its manifest and repository.
 async fn open_source(
     services: &Services,
     context: &Context<'_>,
@@ -274,7 +278,7 @@ async fn watch(context: &Context<'_>, side: &SideDatabase<'_>) -> Error {
 fn lacks_space(folder: &Path) -> Option<Error> {
     disk::low_space(folder).map(|free| {
         let why = format!(
-            "the load was stopped with {} MiB free on PostgreSQL's disk; it needs space for a second copy of the database",
+            "the load was stopped with {} MiB free on PostgreSQL's disk; the load needs space for a second copy of the database",
             free >> 20
         );
         Error::permanent("NO_SPACE", why)

@@ -1,5 +1,5 @@
-//! The step `compare_backup`: lists how a tenant's database differs from a backup,
-//! to show what restoring it would lose.
+//! The step `compare_backup`: lists how a tenant's database differs from a backup. The list shows which changes would
+//! be lost if the backup were restored.
 
 use reeve_database::backup::differences::{self, Differences};
 use reeve_database::backup::{compare, contents};
@@ -11,7 +11,7 @@ use super::Services;
 use crate::steps::Context;
 use crate::stores::access;
 
-/// Stays below the 64 lines that an operation keeps of a step's proof.
+/// The maximum number of differences to list. An operation keeps only 64 lines of a step's proof.
 const LINES_MAX: usize = 50;
 const UNCHECKED_BYTES_MAX: usize = 300;
 

@@ -1,4 +1,4 @@
-//! Sends an export's client a masked dump, a draft of masking rules, or the result of checking rules.
+//! Sends the client a masked dump, a draft of masking rules, or the result of checking such rules.
 //!
 //! The dump is rewritten as it streams from `pg_dump`.
 //! It keeps its table of contents; its data blocks are masked and gzipped.
@@ -26,10 +26,11 @@ use super::transfer::{self, Sender};
 use crate::steps::{Context, backup};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// Stays below the 64 lines that an operation keeps of a step's proof.
+/// The maximum number of columns with unchecked constraints to list. An operation keeps only 64 lines of a step's
+/// proof.
 const LISTED_MAX: usize = 60;
-/// `-B` leaves out large objects. Rows are loaded through the partition root, because a masked row may belong in
-/// another partition than its original.
+/// The arguments for `pg_dump`. `-B` leaves out large objects. Rows are loaded through the partition root, because
+/// masking may change which partition a row belongs in.
 const ARGS: [&str; 5] = ["--no-privileges", QUOTE_ALL, "--compress=0", "-B", "--load-via-partition-root"];
 
 /// Sends the masked dump. The client cannot receive it twice, so every failure is permanent.
@@ -73,7 +74,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
             Err(error) => Err(error),
         };
         match block {
-            // If pg_dump has failed, that is why its output ends early.
+            // The output may have ended early because pg_dump failed. If so, report pg_dump's error instead.
             Err(error) if error == archive::cut() => {
                 return pg_dump.wait().await.map_err(dump_failed).and(Err(error));
             }
@@ -95,7 +96,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     Ok(Proof { lines, schema: None, result: None })
 }
 
-/// A proof line for unchecked constraints. The CLI recognizes it by its first two words.
+/// A proof line for unchecked constraints. The CLI recognizes the line by the prefix `NOT_CHECKED`.
 fn not_checked(column: &str) -> String {
     format!("{NOT_CHECKED}the constraints on {}", column.replace(char::is_control, "?"))
 }
@@ -123,7 +124,7 @@ async fn send_block(
             gzip.write_all(END_OF_ROWS)?;
             gzip.try_finish()?;
         }
-        // An empty piece would end the block.
+        // In the archive format, an empty piece marks the end of a block. So write a piece only if there is data.
         if !gzip.get_ref().is_empty() {
             out.extend(archive::piece(&std::mem::take(gzip.get_mut())));
         }

@@ -34,11 +34,11 @@ use super::Context;
 use crate::hosting;
 use crate::stores::access;
 
-/// What these steps need in addition to a step's context.
+/// The handles and settings that these steps need in addition to a step's `Context`.
 pub struct Services {
     pub api: Api,
     pub transfer: TransferSettings,
-    /// `None` on an external server.
+    /// Point-in-time recovery. `None` on an external server.
     pub pitr: Option<Pitr>,
     /// The agent's own folder.
     pub data_dir: PathBuf,
@@ -46,9 +46,9 @@ pub struct Services {
 
 /// How the agent listens for the client of an import, an export or a command.
 pub struct TransferSettings {
-    /// Addresses, written as in `postgres.listen`.
+    /// The addresses to listen on, in the same format as `postgres.listen`.
     pub listen: String,
-    /// 0: any free port.
+    /// The port to listen on, or 0 for any free port.
     pub port: u16,
     pub tls: TlsFiles,
 }
@@ -114,7 +114,8 @@ async fn delete(services: &Services, context: &Context<'_>, order: &DeleteBackup
         copies.extend(copy.map(|copy| (copy, backup)));
         context.progress.advance(1);
     }
-    // Delete from the copies last, so that an unreachable copy does not block freeing space in the first store.
+    // A store may have a second store as its copy. Delete from the copies last, so that space in the main store is
+    // freed even if a copy is unreachable.
     for (copy, backup) in copies {
         let deleted = delete_from(&copy, backup).await;
         deleted.map_err(|error| error.of(format!("in store {}", copy.name)))?;
@@ -145,7 +146,8 @@ async fn drop_side(context: &Context<'_>, names: &[String]) -> StepResult {
     Ok(Outcome::Done(Proof::of(lines.join("; "))))
 }
 
-/// Builds a masker from the rules, with the caller's key or else a random one.
+/// Builds a masker from the rules. If the user supplied a masking key, fetches that key from the registry. Otherwise
+/// uses a random key.
 async fn masker(services: &Services, masking: Option<&v1::Masking>) -> Result<Masker, Error> {
     let Some(v1::Masking { rules: Some(rules), key_of }) = masking else {
         return Err(bad_order("it has no masking rules"));

@@ -1,4 +1,5 @@
-//! The step `swap_database`: makes a side database the tenant's own, and keeps the one that it replaces.
+//! The step `swap_database`: replaces the tenant's database with a side database. The replaced database is kept under
+//! another name.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -40,21 +41,21 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     if oid(hosting, tenant.as_str()).await?.is_none() {
-        // The tenant's database was lost. Create an empty one to swap out, because a repeated step recognizes a
-        // finished swap by the kept database.
+        // The tenant's database was lost. Create an empty database, so that the swap has a database to keep. If the
+        // step runs again, the kept database shows that the swap has already happened.
         database::create(context).await?;
         // Remove its "ready" comment, so that undoing the restore does not put the empty database in service.
         let unmark = format!("COMMENT ON DATABASE {} IS NULL", quoted(tenant.as_str()));
         hosting.server().execute_outside_transaction(unmark).await?;
     }
-    // The database may be damaged, which must not keep it from being replaced.
+    // Only log a failure here. The database may be damaged, and it must still be possible to replace it.
     if let Err(error) = hosting.remove_streams(tenant).await {
-        tracing::warn!(%error, "the replaced database keeps what its change streams installed");
+        tracing::warn!(%error, "cannot remove the objects of change streams from the database that is being replaced");
     }
     let outgoing = oid(hosting, tenant.as_str()).await?;
 
     let (live, incoming, kept) = (quoted(tenant.as_str()), quoted(incoming.name()), quoted(kept.name()));
-    // The first rename locks out new sessions, and then waits for the others to end.
+    // The first rename locks out new sessions, and then waits for the existing sessions to end.
     let renames = [
         format!("ALTER DATABASE {live} RENAME TO {kept}"),
         format!("ALTER DATABASE {incoming} RENAME TO {live}"),
@@ -82,10 +83,11 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
     ))))
 }
 
-/// Ends the sessions in both databases.
-/// A monitoring tool that visits every database may be connected to the incoming one.
+/// Keeps ending the sessions in the outgoing and the incoming database. The incoming database can have sessions too,
+/// for example from a monitoring tool that connects to every database.
 ///
-/// Sessions are selected by the outgoing database's OID, so that those which have reached the new database are spared.
+/// The outgoing database is matched by OID, because its name passes to the incoming database. Matching by name would
+/// also end the sessions that connect after the swap.
 async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &str) -> Infallible {
     let (hosting, logins) = (context.hosting, closing::logins_of(&context.tenant.id));
     let query = format!(

@@ -1,4 +1,4 @@
-//! The step `take_backup`.
+//! The step `take_backup`: dumps a tenant's database into a backup store, and verifies the stored backup.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,9 +27,10 @@ use crate::unlisted;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
-/// The timeout for deleting what a failed attempt wrote, since the store itself may be what failed.
+/// The timeout for deleting the parts that a failed attempt wrote. The attempt may have failed because the store does
+/// not respond.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many times one attempt starts its dump if it finds a table locked.
+/// An attempt restarts its dump if a table is locked. This is the maximum number of starts.
 const STARTS_MAX: u32 = 10;
 
 /// One attempt at a backup: its source, and the details to record with the result.
@@ -70,8 +71,8 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
-                // `on_standby` makes a failure final for this member, even if its server is only down for a moment,
-                // because the primary can take the backup instead.
+                // `on_standby` reports a failure as `NEEDS_PRIMARY`. The standby gives up even if its server is down
+                // only for a moment, because the primary can take the backup instead.
                 (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
                 (None, false) => (attempt.run().await?, "the primary"),
             }
@@ -81,7 +82,7 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
         check_slot(&moved, &manifest).await?;
     }
     if let Err(error) = repository.tidy(&backup.backup_id, &manifest).await {
-        warn!(%error, "the parts of an earlier attempt stay until the backup expires");
+        warn!(%error, "cannot delete the parts that an earlier attempt wrote; they remain until the backup expires");
     }
     Ok(Outcome::Done(proof(&manifest, source, in_copy)))
 }
@@ -126,7 +127,8 @@ impl Attempt<'_> {
                 Ok(manifest) => return Ok(self.repository.commit(id, &manifest).await?),
                 Err(error) => error,
             };
-            // Delete the written parts, which may be what fills the store. Any that remain are deleted with the backup.
+            // Delete the parts written so far, because they may have filled the store. If that fails, they are
+            // deleted later together with the backup.
             let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.repository.discard(id, &parts)).await;
             starts += 1;
             if error.code() != dump::TABLE_LOCKED || starts == STARTS_MAX {
@@ -154,7 +156,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Opens the snapshot. For an online move, also returns the LSN at which its slot begins.
+    /// Opens the snapshot. For an online move, also returns the LSN at which the move's slot begins.
     async fn open_snapshot(&self) -> Result<(Snapshot, Option<u64>), Error> {
         let database = &self.backup.tenant_id;
         let Some(source) = moved_source(self.context, self.order) else {
@@ -183,8 +185,8 @@ impl Attempt<'_> {
         let mut warnings = self.warnings.clone();
         for table in shortened::in_snapshot(&mut snapshot).await? {
             let why = format!("table {table} has lost pages, and their rows");
-            // A point-in-time restore only warns: a scratch server cannot be repaired,
-            // and the other tables may suffice.
+            // For a point-in-time restore, only warn. A scratch server cannot be repaired, and the user may need only
+            // the other tables.
             if !self.is_point_in_time {
                 return Err(Error::permanent("DUMP_FAILED", format!("{why}; run `reeve integrity check`")));
             }
@@ -206,7 +208,7 @@ impl Attempt<'_> {
         let recording = async {
             let dumping = async {
                 let recorded = record::pass_on(archive, &mut out, &relations).await;
-                // If pg_dump has failed, that is why its output ends early.
+                // If pg_dump failed, report its error. An error from reading its output would only be a symptom.
                 pg_dump.wait().await.map_err(dump_failed).and(recorded)
             };
             let describing = async {
@@ -251,7 +253,7 @@ impl Attempt<'_> {
     }
 }
 
-/// Waits until this standby has replayed what its primary has written by now.
+/// Waits until this standby has replayed the WAL up to the primary's current position.
 async fn catch_up(host: &Host) -> Result<(), Error> {
     let mut psql = program::command(host.server(), "psql");
     psql.args(["-XAtwc", "SELECT pg_current_wal_flush_lsn()", "--dbname"]);

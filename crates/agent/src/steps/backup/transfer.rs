@@ -37,7 +37,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 32;
 
-/// A fixed port serves one waiting transfer at a time.
+/// If `transfer.port` is set, only one transfer at a time can listen on it. That transfer holds this lock until its
+/// client connects.
 static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The step `export_database`. The client cannot receive the dump twice, so every failure is permanent.
@@ -76,11 +77,11 @@ async fn send(services: &Services, context: &Context<'_>, order: &Transfer) -> R
     let (hosting, database) = (context.hosting, context.tenant.id.as_str());
     roles::admit_dump(hosting.server(), database).await?;
     let mut client = Sender::new(accept(services, context, order).await?, context.progress);
-    // Privileges name Reeve's roles, which another server lacks.
+    // Leave out the privileges. They refer to Reeve's roles, which do not exist on another server.
     let (pg_dump, stdout) = dump::start(hosting.server(), database, &["--no-privileges", QUOTE_ALL])?;
     let mut archive = match dump::without_agent_triggers(stdout).await {
         Ok(archive) => archive,
-        // If pg_dump has failed, that is why its output ends early.
+        // The output may have ended early because pg_dump failed. If so, report pg_dump's error instead.
         Err(error) => return pg_dump.wait().await.map_err(dump_failed).and(Err(error)),
     };
     let mut frame = vec![0; FRAME_BYTES_MAX];
@@ -122,7 +123,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Waits for the client, and yields what it uploads.
+/// Waits for the client, and returns its upload as a stream of chunks.
 pub(super) async fn receive(
     services: &Services,
     context: &Context<'_>,
@@ -140,7 +141,7 @@ async fn next_frame(
         return Err(failed(format!("the client sent a frame of {length} bytes")));
     }
     if length == 0 {
-        // The dump is complete, whether or not the client still listens.
+        // The whole dump has arrived, so ignore an error from closing the connection.
         let _ = client.shutdown().await;
         return Ok(None);
     }
@@ -149,7 +150,7 @@ async fn next_frame(
     Ok(Some((frame.into(), client)))
 }
 
-/// Waits a minute for the client.
+/// Opens the transfer port, and waits up to a minute for the client to connect.
 pub(crate) async fn accept(
     services: &Services,
     context: &Context<'_>,
@@ -182,7 +183,8 @@ async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u
     let mut listeners = Vec::new();
     let mut failure = io::Error::other("postgres.listen is empty");
     for address in addresses.split(',') {
-        // "::" may cover the IPv4 addresses already, and a host may lack IPv6.
+        // Some binds may fail: "::" may already cover the IPv4 addresses, or the host may lack IPv6. One listener is
+        // enough.
         match TcpListener::bind((address, port)).await {
             Ok(listener) => {
                 port = listener.local_addr()?.port();
@@ -194,7 +196,7 @@ async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u
     if listeners.is_empty() { Err(failure) } else { Ok((listeners, port)) }
 }
 
-/// Ignores every connection that does not prove to be `client`.
+/// Returns the first connection whose certificate has the SPIFFE ID `client`. Drops all other connections.
 async fn wait_for(client: &str, listeners: &[TcpListener], acceptor: &TlsAcceptor) -> TlsStream<TcpStream> {
     let mut handshakes = FuturesUnordered::new();
     loop {
@@ -220,7 +222,8 @@ fn identity(stream: &TlsStream<TcpStream>) -> Option<String> {
     Some(Certificate::read(certificate).ok()?.spiffe().ok()?.to_string())
 }
 
-/// Presents PostgreSQL's certificate, and requires a client certificate of the cluster.
+/// Builds a TLS acceptor that presents PostgreSQL's certificate. It requires a client certificate from the cluster's
+/// CA.
 fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
@@ -238,7 +241,7 @@ fn acceptor(files: &TlsFiles) -> anyhow::Result<TlsAcceptor> {
 }
 
 fn cut(error: io::Error) -> Error {
-    failed(format!("the connection to the client ended before the dump did: {error}"))
+    failed(format!("the connection to the client ended before the dump was complete: {error}"))
 }
 
 fn failed(why: String) -> Error {

@@ -1,5 +1,5 @@
-//! Tests, on a real PostgreSQL, the triggers that freeze a database for a move or block its growth beyond a quota:
-//! what they refuse, what they leave behind, and how triggers from earlier releases are handled.
+//! Tests the triggers that freeze a database for a move or block its growth beyond a quota. The tests use a real
+//! PostgreSQL. They cover which statements are refused, cleanup, and triggers that earlier releases installed.
 
 use std::io::{Seek, Write};
 
@@ -28,7 +28,7 @@ const INSERTS: [&str; 3] = [
     "INSERT INTO visit_rest VALUES (1)",
 ];
 const NEXTVAL: &str = "SELECT nextval('note_id_seq')";
-/// Functions that were added to `pg_catalog`, or changed there.
+/// Counts the functions that were added to `pg_catalog`, or changed there.
 const IN_CATALOG: &str = "SELECT count(*) FROM pg_proc \
     WHERE pronamespace = 'pg_catalog'::regnamespace AND (oid >= 16384 OR prosrc ~ 'reeve')";
 const TRIGGERS: &str = "SELECT count(*) FROM pg_trigger WHERE tgname ~ '^reeve_'";
@@ -64,7 +64,8 @@ impl<'a> Rig<'a> {
         sqlx::query_scalar(sql).fetch_one(&mut session).await.unwrap()
     }
 
-    /// The SQLSTATE that a service gets when it overrides the read-only default. Empty if it can commit.
+    /// Runs `sql` with the tenant's login in a `READ WRITE` transaction, which overrides the read-only default.
+    /// Returns the error's SQLSTATE, or an empty string if the transaction commits.
     async fn write(&self, sql: &str) -> String {
         let entered = self.bench.enter(&self.case, &self.case.login, self.database());
         let mut session = entered.await.unwrap();
@@ -95,7 +96,8 @@ impl<'a> Rig<'a> {
         assert!(error.to_string().contains(why), "{error}");
     }
 
-    /// The definitions' hashes, and the SQL that `pg_restore` makes of an export.
+    /// Returns the hashes of the database's object definitions, and a dump of the database converted to SQL by
+    /// `pg_restore`.
     async fn copy(&self) -> (Vec<String>, Vec<String>) {
         let server = self.case.host.server();
         let mut session = dump_session(server, self.database()).await.unwrap();
@@ -113,18 +115,18 @@ impl<'a> Rig<'a> {
         let restored = pg_restore.arg("--file=-").stdin(file).output().await.unwrap();
         assert!(restored.status.success(), "{restored:?}");
         let sql = String::from_utf8(restored.stdout).unwrap();
-        // The key of `\restrict` is random.
+        // Skip the `\restrict` and `\unrestrict` lines, because they contain a random key.
         let lines = sql.lines().filter(|line| !line.contains("restrict "));
         (hashes.collect(), lines.map(str::to_owned).collect())
     }
 }
 
-/// The cases share an instance, and each has its own database.
+/// The test cases below share one instance. Each case has its own database.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_freeze_stops_writes_and_can_be_undone() {
     let bench = TestInstance::new().await;
     Box::pin(copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(&bench)).await;
-    Box::pin(a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(&bench)).await;
+    Box::pin(confirm_freeze_fails_if_a_sequence_changed_and_blocks_later_changes(&bench)).await;
     Box::pin(a_move_that_an_earlier_release_began_is_confirmed_or_undone(&bench)).await;
 }
 
@@ -143,9 +145,9 @@ async fn copies_of_a_frozen_and_blocked_database_have_only_the_tenants_triggers(
     assert_eq!(rig.copy().await, before);
 }
 
-async fn a_sequence_that_changes_fails_the_move_and_none_can_change_after_the_check(bench: &TestInstance) {
+async fn confirm_freeze_fails_if_a_sequence_changed_and_blocks_later_changes(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
-    // Grant what a migration would, so that the login can call `setval`.
+    // Grant UPDATE on the sequence, as a migration might, so that the login can call `setval`.
     let grant = format!("GRANT UPDATE ON SEQUENCE note_id_seq TO {}", rig.database());
     rig.case.as_owner(&grant).await;
     for change in [NEXTVAL, "SELECT setval('note_id_seq', 50, false)"] {
@@ -187,7 +189,7 @@ async fn a_move_that_an_earlier_release_began_is_confirmed_or_undone(bench: &Tes
         assert_eq!(rig.write(NEXTVAL).await, FORBIDDEN);
         rig.unfreeze().await;
 
-        // A freeze from before the upgrade still detects a table that was created after it.
+        // A table that is created during the freeze is detected, even if an earlier release began the freeze.
         rig.as_superuser(freeze).await;
         rig.case.as_owner(&format!("CREATE TABLE {late} ()")).await;
         rig.expect_failed_move(&format!("a function created public.{late}")).await;
@@ -196,19 +198,20 @@ async fn a_move_that_an_earlier_release_began_is_confirmed_or_undone(bench: &Tes
     }
 }
 
-/// The cases share an instance, and each has its own database.
+/// The test cases below share one instance. Each case has its own database.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_stops_growth_through_upgrades_and_migrations() {
+async fn a_quota_block_survives_upgrades_and_migrations() {
     let bench = TestInstance::new().await;
     Box::pin(a_block_from_an_earlier_release_is_converted_or_removed(&bench)).await;
     Box::pin(a_block_is_repaired_after_a_migration_has_changed_its_triggers(&bench)).await;
-    Box::pin(a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(&bench)).await;
+    Box::pin(a_tenant_schema_with_the_reserved_name_causes_an_error_but_an_old_block_stays(&bench)).await;
 }
 
 async fn a_block_from_an_earlier_release_is_converted_or_removed(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     let (server, tenant) = (rig.case.host.server(), &rig.case.tenant.id);
-    // With `was_blocked`, this release blocks the tenant first, and then an agent of release 0.2 becomes the primary.
+    // `was_blocked` simulates a failover: this release blocks the tenant first. Then a server whose agent runs
+    // release 0.2 becomes the primary, and that agent blocks the tenant again.
     for (block, was_blocked, change, code) in [
         (QUOTA_0_2, false, Change::Allow, ""),
         (QUOTA_0_2, false, Change::Block, OVER_QUOTA),
@@ -250,9 +253,7 @@ async fn a_block_is_repaired_after_a_migration_has_changed_its_triggers(bench: &
     assert_eq!(rig.write("DELETE FROM note").await, "");
 }
 
-async fn a_tenant_that_has_the_agents_schema_name_gets_an_error_and_keeps_an_earlier_block(
-    bench: &TestInstance,
-) {
+async fn a_tenant_schema_with_the_reserved_name_causes_an_error_but_an_old_block_stays(bench: &TestInstance) {
     let rig = Rig::new(bench).await;
     rig.case.as_owner("CREATE SCHEMA _reeve_agent").await;
     rig.as_superuser(QUOTA_0_2).await;

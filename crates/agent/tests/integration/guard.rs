@@ -1,4 +1,4 @@
-//! The guard process stops a real PostgreSQL when its deadline passes, and no other process.
+//! Tests that the guard process stops a real PostgreSQL when the deadline passes, and leaves all other processes alone.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,7 +19,7 @@ fn start(agent_dir: &Path, instance: &TestInstance) -> Result<Guard> {
     Ok(Guard::start_with(program, agent_dir, &instance.settings.data_dir)?)
 }
 
-/// The guards that were started for this folder.
+/// Returns the pids of the running guard processes that were started for `agent_dir`.
 fn guards(agent_dir: &Path) -> Vec<i32> {
     let wanted = format!("\0guard\0{}\0", agent_dir.display());
     let pids = std::fs::read_dir("/proc").unwrap().flatten();
@@ -50,7 +50,7 @@ async fn wait_until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_neighbour() -> Result<()> {
+async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_no_other_process() -> Result<()> {
     let (instance, neighbour) = tokio::join!(TestInstance::new(), TestInstance::new());
     let folder = tempfile::tempdir()?;
     let deadline = Duration::from_secs(guard::now().as_secs()) + HOUR;
@@ -79,7 +79,7 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_not_its_ne
     processes.push(postmaster(&instance)?);
     signal(postmaster(&instance)?, Signal::STOP)?;
     signal(backend, Signal::STOP)?;
-    // Simulate a reused pid: the file names another instance's postmaster.
+    // Simulate a reused pid by writing the pid of another instance's postmaster to `postmaster.pid`.
     let pid_file = instance.settings.data_dir.join("postmaster.pid");
     std::fs::write(&pid_file, format!("{}\n", postmaster(&neighbour)?))?;
     let mut bystander = Command::new("sleep").arg("600").current_dir(&instance.settings.data_dir).spawn()?;

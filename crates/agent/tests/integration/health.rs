@@ -69,7 +69,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Every tenant is due in every round.
+    /// Creates a fixture in which every tenant is due for a check in every round.
     async fn new(tries: usize) -> Fixture {
         Fixture::with_plan(HealthPlan {
             every: Duration::from_secs(10),
@@ -100,7 +100,7 @@ impl Fixture {
         [&self.a, &self.b].map(|case| results[&case.tenant.id].clone())
     }
 
-    /// The first tenant's verdict after this many rounds. Asserts that the second tenant stays healthy.
+    /// Runs `rounds` rounds and returns the first tenant's verdict. Asserts that the second tenant stays healthy.
     async fn verdict(&mut self, rounds: usize) -> Option<Result<Option<u32>, (Cause, String)>> {
         let mut last = None;
         for _ in 0..rounds {
@@ -128,7 +128,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     assert_eq!(a.verdict, Some(Ok(Some(6))), "the probe logs in and reads the version");
     assert!(a.stats.tried_ms.is_some() && a.stats.size_bytes.is_some_and(|bytes| bytes > 1 << 20));
     assert!(a.stats.live_rows.is_some() && a.stats.xid_age > 0, "{:?}", a.stats);
-    // Updates six rows, too few for autovacuum. PostgreSQL counts the dead ones a moment later.
+    // Update six rows, which is too few to trigger autovacuum. The dead rows appear in the statistics a moment later.
     let database = fixture.a.tenant.id.to_string();
     let again = "UPDATE _reeve.schema_migrations SET number = number";
     fixture.run(&database, again.to_owned()).await;
@@ -167,13 +167,13 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     fixture.run("postgres", format!("GRANT CONNECT ON DATABASE {database} TO {database}")).await;
     assert_eq!(fixture.cause().await, None);
 
-    // The password changes and the registry has the new one, so the probe fetches it again.
+    // The password changes, and the registry has the new password. The probe fetches it from the registry.
     let next = random_password();
     let sum = literal(&verifier(&next));
     fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
     fixture.registry.passwords.lock().insert(id.clone(), next.to_string());
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "the probe must succeed with the new password");
-    // The password changes and the registry does not have it, so the tenant's services cannot log in.
+    // The password changes, but the registry still has the old password, so the tenant's services cannot log in.
     let forgotten = random_password();
     let sum = literal(&verifier(&forgotten));
     fixture.run("postgres", format!("ALTER ROLE {role} PASSWORD {sum}")).await;
@@ -183,7 +183,7 @@ async fn a_failed_login_is_reported_with_its_cause_until_it_works_again() {
     }
     let again = fixture.registry.fetches.load(Ordering::Relaxed);
     assert_eq!(again, fetches + 1, "the password is not fetched for every probe");
-    // A new credential version is fetched at once.
+    // When the credential version changes, the probe fetches the password at once.
     fixture.registry.passwords.lock().insert(id, forgotten.to_string());
     fixture.registry.version.fetch_add(1, Ordering::Relaxed);
     assert_eq!(fixture.cause().await, None);
@@ -204,7 +204,7 @@ async fn an_inconclusive_check_changes_no_verdict() {
     fixture.run("postgres", format!("ALTER ROLE {role} LOGIN")).await;
     assert!(matches!(fixture.verdict(1).await, Some(Ok(_))));
 
-    // A locked or edited ledger changes only the reported version.
+    // Locking or editing the migration ledger affects the reported schema version, but the tenant stays healthy.
     let database = id.to_string();
     let mut holder = fixture.bench.host.server().control(&database).await.unwrap();
     sqlx::raw_sql("BEGIN; LOCK TABLE _reeve.schema_migrations").execute(&mut holder).await.unwrap();
@@ -220,7 +220,7 @@ async fn an_inconclusive_check_changes_no_verdict() {
     fixture.registry.touched.lock().clear();
     assert_eq!(fixture.verdict(1).await, Some(Ok(Some(5))));
 
-    // PostgreSQL is down, which heartbeats report for the whole instance.
+    // PostgreSQL is down. Heartbeats report that for the whole instance, so the tenant's verdict does not change.
     let before = fixture.round().await[0].verdict.clone();
     fixture.bench.host.supervisor().stop().await.unwrap();
     for _ in 0..3 {
@@ -239,13 +239,13 @@ async fn a_failing_tenant_is_probed_in_every_round_without_starving_others() {
     assert!(a.verdict.is_some() && b.verdict.is_some(), "each round probes the next tenant");
     let role = Ident::role(&fixture.a.tenant.id, RoleSuffix::A).quoted();
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
-    // The tenant is probed within two rounds. Once that probe has failed, it is probed in every round.
+    // The tenant is probed within two rounds. Once that probe has failed, the tenant is probed in every round.
     for _ in 0..3 {
         fixture.round().await;
     }
     let [a, b] = fixture.round().await;
     assert!(matches!(a.verdict, Some(Err(_))), "{:?}", a.verdict);
-    // The failing tenant is probed in every round, and the other still at least once in three.
+    // The failing tenant is probed in every round. The healthy tenant is still probed at least once in three rounds.
     let (mut last, before) = (a.tried, b.tried);
     for _ in 0..2 {
         let [a, _] = fixture.round().await;
@@ -267,7 +267,7 @@ async fn load_is_measured_for_each_tenant_separately() {
     let mut slow =
         fixture.bench.host.as_tenant(&held.tenant.id, RoleSuffix::A, &held.login.password).await.unwrap();
     let sleeping = tokio::spawn(async move {
-        // Sleeps until the check has seen it. The session ends with the test.
+        // Sleep long enough for the health check to see a slow statement. The session ends with the test.
         let _ = sqlx::query("SET statement_timeout = 0").execute(&mut slow).await;
         let _ = sqlx::query("SELECT pg_sleep(60)").execute(&mut slow).await;
     });
@@ -286,14 +286,15 @@ async fn load_is_measured_for_each_tenant_separately() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
+async fn unchanged_tenants_are_rarely_probed_and_a_change_is_noticed_at_once() {
     let mut fixture = Fixture::with_plan(Config::default().health_plan()).await;
     let id = fixture.a.tenant.id.clone();
     let (login, database) = (format!("{id}_a"), id.to_string());
     let [first, _] = fixture.round().await;
     assert!(first.stats.size_bytes.is_some());
 
-    // Four minutes of rounds: one login a minute, shared by the two tenants, and no other connection.
+    // Run four minutes' worth of rounds. The checker makes one login probe a minute, alternating between the two
+    // tenants, and opens no other connection.
     let probes = fixture.bench.logged_logins(&login).await;
     let own = fixture.bench.logged_logins("ctl_agent").await;
     for _ in 0..23 {
@@ -304,7 +305,7 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
     assert!(last.iter().all(|health| health.proved() >= Some(before_last_round)));
     assert_eq!(fixture.bench.logged_logins(&login).await - probes, 2);
     assert!(fixture.bench.logged_logins("ctl_agent").await - own <= 1);
-    // A real client is still logged.
+    // PostgreSQL still logs the login of a real client.
     let client = fixture.bench.enter(&fixture.a, &fixture.a.login, &database).await;
     client.unwrap().close().await.unwrap();
     assert_eq!(fixture.bench.logged_logins(&login).await - probes, 3);
@@ -325,7 +326,7 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
         assert_eq!(fixture.verdict(1).await, Some(Ok(Some(6))), "{undo}");
     }
 
-    // The tenant's services take all of its connections.
+    // The tenant's services use up the tenant's connection limit.
     let mut sessions = Vec::new();
     while let Ok(session) = fixture.bench.enter(&fixture.a, &fixture.a.login, &database).await {
         sessions.push(session);
@@ -333,7 +334,8 @@ async fn unchanged_tenants_are_probed_seldom_and_a_change_is_noticed_at_once() {
     assert_eq!(fixture.cause().await, Some(Cause::Full));
     drop(sessions);
 
-    // No catalog shows that the CA file is gone. One routine probe fails, and then all tenants are probed.
+    // The checker cannot see in the catalogs that the CA file is gone. It notices only when a routine probe fails,
+    // and then it probes all tenants.
     std::fs::remove_file(&fixture.bench.settings.tls.ca).unwrap();
     for _ in 0..8 {
         fixture.round().await;

@@ -1,4 +1,5 @@
-//! The PostgreSQL instance: which directories and programs the agent accepts, restarts, and the server's log.
+//! Tests how the agent manages its PostgreSQL instance: which directories and programs it accepts, how it restarts the
+//! server, and how it handles the server's log.
 
 use std::fs::{self, File, Permissions};
 use std::net::TcpListener;
@@ -30,7 +31,7 @@ async fn start_and_stop(settings: &HostSettings) {
     host.supervisor().stop().await.unwrap();
 }
 
-/// Runs the `initdb` of a running instance's installation, as that instance's user.
+/// Runs `initdb` from the same installation, and as the same OS user, as the running instance `like`.
 async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     let bin_dir = sqlx::query_scalar("SELECT setting FROM pg_config WHERE name = 'BINDIR'");
     let bin_dir: String = bin_dir.fetch_one(like.host.server()).await.unwrap();
@@ -44,7 +45,8 @@ async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Each path with its ctime, which changes with its content, mode or owner.
+/// Lists `path` and everything below it, each with its ctime. A file's ctime changes whenever its content, mode or
+/// owner changes.
 fn snapshot(path: &Path) -> Vec<(PathBuf, i64, i64)> {
     let metadata = fs::metadata(path).unwrap();
     let mut all = vec![(path.to_owned(), metadata.ctime(), metadata.ctime_nsec())];
@@ -76,13 +78,13 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
 
     initdb(&bench, data, "postgres").await;
     assert_refused(&settings, "that this agent did not create. Nothing was changed").await;
-    // The last release could leave its certificate in an instance that it had not created. The certificate alone must
-    // not make the agent accept the instance.
+    // An agent of the previous release could leave its certificate in an instance that it had not created. The
+    // certificate alone must not make the agent accept the instance.
     fs::write(data.join("reeve_server.crt"), "").unwrap();
     assert_refused(&settings, "that this agent did not create").await;
     fs::remove_dir_all(data).unwrap();
 
-    // Simulate a first start that ended during initdb, and then one that ended right after it.
+    // Simulate a first start that was interrupted during initdb. Then simulate an interruption right after initdb.
     initdb(&bench, data, "ctl_agent").await;
     fs::rename(data.join("base/5"), data.join("aside")).unwrap();
     assert_refused(&settings, "an initdb that was interrupted").await;
@@ -199,7 +201,7 @@ async fn failed_starts_back_off_and_the_startup_log_is_rotated() {
     let port_in_use = TcpListener::bind(("127.0.0.1", settings.port)).unwrap();
     let started = tokio::time::timeout(Duration::from_secs(3), host.supervisor().ensure_running()).await;
     assert!(started.is_err(), "{started:?}");
-    // The pauses are 0.1, 0.2, 0.4, 0.8 and 1.6 s.
+    // The pauses between attempts are 0.1, 0.2, 0.4, 0.8 and 1.6 s, so at most five attempts fit into 3 s.
     let text = fs::read_to_string(&log).unwrap();
     assert!(text.matches("redirecting log output").count() <= 5, "{text}");
     assert!(text.len() < 1 << 20 && log.with_added_extension("1").exists());

@@ -16,7 +16,8 @@ use crate::fixture::{TestInstance, TestTenant};
 const UNLIMITED: u64 = u64::MAX;
 const PAGE: u64 = 8192;
 
-/// The function `trap` is redefined to fail after its indexes are built, so a check that calls it fails.
+/// Two indexes use the function `trap`. After they are built, `trap` is redefined to raise an error, so the integrity
+/// check fails if it ever calls the function.
 /// The table `wide` is large enough to be checked in two ranges.
 const SCHEMA: &str = "
     CREATE TABLE public.note (id int PRIMARY KEY, body text, tags int[]);
@@ -46,7 +47,7 @@ impl Fixture {
         let database = tenant.tenant.id.to_string();
         let fixture = Fixture { bench, database };
         fixture.run(SCHEMA).await;
-        // Afterwards PostgreSQL has no reason to write these pages again.
+        // Freeze and flush the pages, so that PostgreSQL has no reason to overwrite the damage that a test adds later.
         fixture.run("VACUUM (FREEZE)").await;
         fixture.run("CHECKPOINT").await;
         fixture
@@ -115,7 +116,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     assert_eq!(Vec::from_iter(server().await.on_disk), ["the shared catalogs"]);
     one.flip("pg_tablespace", 4_000).await;
 
-    // An index lacks a row, and a row has more columns than its table. All checksums are right.
+    // Cause damage that leaves all checksums valid: an index lacks a row, and a row has more columns than its table.
     let set_ready = |is_ready: bool| {
         format!("UPDATE pg_index SET indisready = {is_ready} WHERE indexrelid = 'public.word_pkey'::regclass")
     };
@@ -137,7 +138,8 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     one.run("REINDEX INDEX CONCURRENTLY public.word_pkey").await;
     assert_eq!(one.check().await.damage(), None);
 
-    // A file is truncated, with and without statistics. Outdated statistics alone do not count as damage.
+    // Truncate a table's file, both with and without a prior ANALYZE. `public.word` only has outdated statistics,
+    // which must not count as damage.
     for (analyze, pages) in [("ANALYZE public.cut", 10), ("ANALYZE public.cut", 0), ("", 10), ("", 0)] {
         one.run(&format!(
             "CREATE TABLE public.cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); \
@@ -156,7 +158,8 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
         one.run("DROP TABLE public.cut").await;
     }
 
-    // The check reads everything twice: once from the files, and once with amcheck.
+    // The check reads everything twice: once from the files, and once with amcheck. With a rate limit of half the
+    // database's size per second, it therefore needs about four seconds.
     let size: u64 = one.text("SELECT pg_database_size(current_database())::text").await.parse().unwrap();
     let began = Instant::now();
     check(&one.bench.host, &one.database, size / 2).await;

@@ -1,4 +1,4 @@
-//! The current agent opens the files that the last release's agent wrote (`tests/releases`).
+//! Tests that the current agent can open files written by the agent of the previous release (`tests/releases`).
 
 use std::fs;
 use std::process::Command;
@@ -30,7 +30,7 @@ fn unpack() -> TempDir {
 }
 
 #[test]
-fn the_journal_recalls_stored_outcomes_and_the_fence_its_epoch() {
+fn stored_journal_outcomes_and_the_fence_epoch_are_loaded() {
     let dir = unpack();
     let agent = dir.path().join("agent");
     let journal = Journal::open(&agent).unwrap();
@@ -74,8 +74,8 @@ fn stored_records_are_verified_and_read() {
 #[tokio::test]
 async fn stored_hba_rules_and_logins_are_loaded() {
     let dir = unpack();
-    // Borrow a test instance's data directory. The archive has none, and an agent whose files list
-    // tenants refuses to create one.
+    // Borrow a test instance's data directory, because the archive does not contain one. The agent refuses to create
+    // a new data directory if its own files already list tenants.
     let bench = TestInstance::new().await;
     let mut settings = bench.settings.clone();
     settings.state_dir = dir.path().join("agent/doors");

@@ -1,4 +1,4 @@
-//! Migration files as teams write them, onboarded on a real PostgreSQL.
+//! Onboards tenants on a real PostgreSQL, with the kinds of migration files that application teams write.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ type Files<'a> = &'a [(&'a str, &'a str)];
 
 const WARD: (&str, &str) = ("001_ward.sql", "CREATE TABLE ward (id serial PRIMARY KEY, name text NOT NULL);");
 
-/// Runs every onboarding step and returns what they reported.
+/// Runs all onboarding steps and returns the lines that they reported.
 async fn onboard(case: &TestTenant) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
     for step in FORWARD {
@@ -30,7 +30,8 @@ async fn as_login(bench: &TestInstance, case: &TestTenant, sql: &str) -> Result<
     Ok(rows.last().map_or_else(String::new, |row| row.get_unchecked(0)))
 }
 
-/// Each case: the files, SQL for the tenant's login, and its result.
+/// Onboards one tenant per case. A case consists of the migration files, SQL to run as the tenant's login, and the
+/// expected result of that SQL.
 async fn check_all(cases: &[(Files<'_>, &str, &str)]) {
     let bench = TestInstance::new().await;
     let mut failures = Vec::new();
@@ -106,7 +107,7 @@ async fn files_run_as_psql_runs_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_login_can_use_every_object_and_the_isolation_check_accepts_them() {
+async fn all_created_objects_are_usable_by_the_login_and_pass_the_isolation_check() {
     let objects = "
         DROP SCHEMA public CASCADE;
         CREATE SCHEMA public;
@@ -147,7 +148,7 @@ async fn the_login_can_use_every_object_and_the_isolation_check_accepts_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tools_history_table_is_filled_and_read_only() {
+async fn the_history_table_of_each_migration_tool_is_filled_and_read_only() {
     let table = "CREATE TABLE ward (id int);\n";
     let read_only = |table: &str, value: &str| {
         format!(
@@ -193,7 +194,7 @@ async fn the_tools_history_table_is_filled_and_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_names_file_line_and_reason_but_no_row_data() {
+async fn an_error_includes_the_file_line_and_reason_but_no_row_data() {
     let bench = TestInstance::new().await;
     let insert = "INSERT INTO ward (id, name) VALUES (1, 'Secret');\n";
     let cases = [
@@ -277,7 +278,7 @@ async fn the_agent_creates_an_allowed_extension_that_needs_a_superuser() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_version_gets_the_seeds_that_fit_it() {
+async fn a_seed_file_that_needs_a_later_schema_version_is_skipped() {
     let bench = TestInstance::new().await;
     let files = [WARD, ("002_diet.sql", "CREATE TABLE diet (code text);")];
     let seed = "INSERT INTO ward (name) VALUES ('east');\nINSERT INTO diet VALUES ('soft');";

@@ -1,4 +1,5 @@
-//! The target of an online move: the steps `admit_changes` and `finish_copy`, and the copy's login in between.
+//! Tests the target side of an online move: the steps `admit_changes` and `finish_copy`, and the login that writes to
+//! the copy between those two steps.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant};
 
-/// Since PostgreSQL 17, the index's function does not find `inner_one` during a refresh.
+/// The view's index calls `outer_one`, which calls `inner_one` without a schema name. PostgreSQL 17 and later restrict
+/// `search_path` while they refresh a materialized view, so `outer_one` cannot find `inner_one` at that point.
 const SCHEMA: &str = "SET search_path = public; CREATE TABLE t (n int);
     CREATE FUNCTION inner_one(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
     CREATE FUNCTION outer_one(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN inner_one($1); END';
@@ -46,7 +48,7 @@ async fn findings(case: &TestTenant) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_is_written_with_a_certificate_and_swapped_with_the_sources_views() {
+async fn writing_to_a_copy_needs_a_certificate_and_finishing_it_fills_materialized_views() {
     let bench = TestInstance::new().await;
     let case = TestTenant::onboarded(&bench).await;
     let (server, tenant, tls) = (case.host.server(), &case.tenant.id, &bench.settings.tls);
@@ -91,7 +93,8 @@ async fn a_copy_is_written_with_a_certificate_and_swapped_with_the_sources_views
         run(&mut admin, &undo.replace("{}", &name)).await;
     }
 
-    // The first attempt fails while the view's query is temporarily replaced, because these rows violate its index.
+    // `finish_copy` temporarily replaces the view's query in order to load the staged rows. The first attempt fails
+    // at that point, because its duplicate rows violate the view's unique index.
     let finish = Input::FinishCopy(FinishCopy {
         database: name.clone(),
         keep_as: format!("{tenant}_old_0123456789abcdef"),

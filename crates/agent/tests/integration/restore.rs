@@ -15,7 +15,8 @@ use reeve_storage::backup::Contents;
 
 use crate::fixture::{TestInstance, TestTenant};
 
-/// Recomputing `price.gross` or the view `stale` changes their values. Recomputing `pair.two` or `fresh` does not.
+/// The column `price.gross` and the view `stale` get different values if they are recomputed. The column `pair.two`
+/// and the view `fresh` get the same values again.
 const SCHEMA: &str = "CREATE FUNCTION taxed(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 1';
     CREATE FUNCTION doubled(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2';
     CREATE TABLE price (net int, gross int GENERATED ALWAYS AS (taxed(net)) STORED);
@@ -29,7 +30,7 @@ const VALUES: &str = "SELECT concat_ws(' ', gross, two, stale.count, fresh.count
     FROM public.price, public.pair, public.stale, public.fresh";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_catalog_edits_values_are_computed_again_and_differences_are_named() {
+async fn a_restore_without_catalog_edits_recomputes_values_and_reports_the_differences() {
     let bench = TestInstance::new().await;
     let case = TestTenant::new(&bench, "ehr");
     for step in ["create_roles", "create_database"] {
@@ -77,7 +78,7 @@ async fn without_catalog_edits_values_are_computed_again_and_differences_are_nam
     }
 }
 
-/// Takes a backup as the step `take_backup` does, but without a store.
+/// Takes a backup as the step `take_backup` does, but keeps it in memory instead of writing it to a backup store.
 async fn back_up(case: &TestTenant) -> (Vec<u8>, Contents) {
     let (server, database) = (case.host.server(), case.tenant.id.as_str());
     let mut session = dump_session(server, database).await.unwrap();

@@ -24,7 +24,8 @@ fn next(case: &TestTenant) -> Login {
     Login { slot: case.tenant.active_slot.other(), password: random_password() }
 }
 
-/// Prepares the other login and makes it the tenant's. Returns the former one.
+/// Switches `case.login` to the tenant's inactive slot with a new password, and runs `prepare_login`. Returns the
+/// former login.
 async fn prepare(case: &mut TestTenant) -> Login {
     let next = next(case);
     let former = std::mem::replace(&mut case.login, next);
@@ -32,7 +33,7 @@ async fn prepare(case: &mut TestTenant) -> Login {
     former
 }
 
-/// The registry publishes what was prepared.
+/// Makes the prepared login the active login, as the registry does when it publishes the new credential.
 fn publish(case: &mut TestTenant) {
     case.tenant.active_slot = case.login.slot;
     case.tenant.credential_version += 1;
@@ -46,7 +47,7 @@ async fn lets_in(case: &TestTenant, login: &Login) -> bool {
     log_in(case, login).await.is_ok()
 }
 
-/// Which of the two logins can log in or have a password.
+/// Returns the slots whose role has `LOGIN` or a password.
 async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
     let mut session = host.server().control("postgres").await.unwrap();
     let mut usable = Vec::new();
@@ -63,7 +64,7 @@ async fn usable(host: &Host, case: &TestTenant) -> Vec<Slot> {
     usable
 }
 
-/// The cases share an instance, and each has its own tenant.
+/// The test cases below share one instance. Each case has its own tenant.
 #[tokio::test(flavor = "multi_thread")]
 async fn rotations_can_be_repeated_repaired_and_undone() {
     let bench = TestInstance::new().await;
@@ -112,10 +113,10 @@ async fn undoing_a_rotation_leaves_only_the_active_login(bench: &TestInstance) {
     assert!(lets_in(&case, &former).await && !lets_in(&case, &case.login).await);
     assert!(sqlx::query("SELECT 1").execute(&mut early).await.is_err());
     assert_eq!(usable(&bench.host, &case).await, [Slot::A]);
-    // Undoing a step that has changed nothing succeeds.
+    // An undo succeeds even if there is nothing to undo.
     undo("prepare_login", &case.context()).await.unwrap();
 
-    // A new password can be prepared after an undo, and can replace an abandoned one.
+    // A new password can be prepared after an undo. Preparing another password then replaces the unpublished password.
     case.login = next(&case);
     case.forward("prepare_login").await.unwrap();
     let newer = next(&case);
@@ -168,7 +169,7 @@ async fn hold_on(case: Arc<(TestTenant, Login)>, stop: Arc<AtomicBool>, held: Ar
     }
 }
 
-/// Asserts that the former login is retired in spite of these tasks, and then stops them.
+/// Asserts that the former login is retired although the tasks in `against` try to prevent it. Then stops those tasks.
 async fn assert_retires(
     bench: &TestInstance,
     shared: &(TestTenant, Login),
@@ -203,7 +204,8 @@ async fn a_tenant_cannot_block_a_rotation_by_locking_its_role() {
     assert_retires(&bench, &shared, &stop, holders).await;
 }
 
-/// Options for a login that pauses after authentication, while `pg_stat_activity` does not show it yet.
+/// Returns options for a connection that pauses after authentication. During the pause, `pg_stat_activity` does not
+/// show the session yet.
 fn slow_login(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u32) -> PgConnectOptions {
     PgConnectOptions::new_without_pgpass()
         .host("127.0.0.1")
@@ -216,8 +218,8 @@ fn slow_login(bench: &TestInstance, case: &TestTenant, login: &Login, seconds: u
         .ssl_root_cert(&bench.settings.tls.ca)
 }
 
-/// Starts a client that authenticates and then pauses, until its delay ends or PostgreSQL reloads. The task returns how
-/// many queries succeeded before the session ended.
+/// Starts a client that authenticates and then pauses. The pause lasts until `post_auth_delay` expires or PostgreSQL
+/// reloads its configuration. The task returns how many queries succeeded before the session ended.
 async fn paused_after_authentication(
     bench: &TestInstance,
     case: &TestTenant,
@@ -275,15 +277,15 @@ async fn keep_connecting(options: PgConnectOptions, after: Duration, stop: Arc<A
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn allowed_clients_that_keep_connecting_block_no_step_and_are_not_ended() {
+async fn allowed_clients_that_keep_connecting_neither_block_steps_nor_get_disconnected() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::onboarded(&bench).await;
-    // Enough for sessions that are connecting or closing, and for the agent.
+    // Raise the limit to allow for sessions that are still connecting or closing, and for the agent's own login.
     case.tenant.connection_limit = 10;
     let former = prepare(&mut case).await;
     publish(&mut case);
     let stop = Arc::new(AtomicBool::new(false));
-    // Staggered, so that a client is connecting at every moment.
+    // Stagger the clients, so that at every moment at least one client is connecting.
     let connecting: Vec<_> = [0, 400, 800]
         .map(|after| {
             let options = slow_login(&bench, &case, &case.login, 1);
@@ -373,7 +375,8 @@ async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(benc
     let mut case = TestTenant::onboarded(bench).await;
     prepare(&mut case).await;
     for step in ["prepare_login", "retire_login"] {
-        // As if the agent was killed after saving the checksum and before setting the password.
+        // Simulate an agent that was killed after it saved the verifier's checksum, but before it set the password in
+        // PostgreSQL.
         let (slot, password) = (case.login.slot, &case.login.password);
         bench.host.desired_logins().allow(&case.tenant.id, slot.ending(), &verifier(password)).unwrap();
         let found = case.forward("audit").await.unwrap_err();
@@ -387,7 +390,7 @@ async fn a_password_that_was_saved_but_never_set_is_set_by_the_next_attempt(benc
     }
 }
 
-/// Changes its own password in a loop, each time in a new transaction.
+/// Logs in and changes the login's own password in a loop, each time in a new transaction.
 async fn alter_on(shared: Arc<(TestTenant, Login)>, to: String, stop: Arc<AtomicBool>) {
     let (case, login) = &*shared;
     let set = format!("ALTER ROLE CURRENT_USER PASSWORD '{to}'");
@@ -433,7 +436,7 @@ async fn the_former_login_is_retired_while_the_active_one_keeps_changing_its_pas
     assert!(!lets_in(case, &former).await);
     assert_eq!(usable(&bench.host, case).await, [Slot::B]);
 
-    // Once the changes stop, the step restores the registry's password.
+    // Once the tenant stops changing the password, the step restores the password that the registry holds.
     stop.store(true, Ordering::SeqCst);
     alters.await.unwrap();
     case.forward("retire_login").await.unwrap();

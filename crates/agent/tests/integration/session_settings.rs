@@ -1,11 +1,12 @@
-//! The settings of a tenant's database and roles do not reach the agent's sessions.
+//! Tests that the agent's sessions do not inherit the settings of a tenant's database and roles.
 
 use reeve_database::identifiers::RoleSuffix;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant};
 
-/// Sets every setting that any role may change to an extreme value, for a database or a role.
+/// Gives every user-settable parameter an extreme value on `TARGET`, which is a database or a role. Parameters that
+/// match the pattern `SKIPPED` are left alone.
 const SPOIL: &str = "DO $$ DECLARE one record; BEGIN FOR one IN \
     SELECT name, CASE WHEN vartype = 'bool' THEN (NOT boot_val::bool)::text \
         WHEN vartype = 'enum' THEN (SELECT v FROM unnest(enumvals) v ORDER BY v = boot_val LIMIT 1) \
@@ -16,7 +17,7 @@ const SPOIL: &str = "DO $$ DECLARE one record; BEGIN FOR one IN \
     EXECUTE format('ALTER TARGET SET %I = %L', one.name, one.value); END LOOP; END $$";
 
 /// The settings that cannot affect Reeve's own SQL.
-/// A setting that a new version of PostgreSQL adds must be listed here, or be set by the agent.
+/// When a new version of PostgreSQL adds a setting, either list it here or make the agent set it in its sessions.
 const HARMLESS: &str = "_cost$|_mem$|^geqo|^jit_|^vacuum_|^debug_|^trace_|^wal_|^lc_|parallel|_buffers$|_concurrency$\
     |^enable_(async|distinct|gather|group|incremental|material|memoize|partition|presorted|self_join)\
     |^default_(statistics|text_search|toast|table)|^(backend_flush_after|backslash_quote|check_function_bodies\
@@ -34,12 +35,13 @@ async fn inherited(session: &mut PgConnection) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
+async fn agent_sessions_do_not_inherit_database_or_role_settings() {
     let bench = TestInstance::new().await;
     let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
     let id = case.tenant.id.as_str();
     for step in FORWARD {
-        // Change the settings just before the migrations. Only a superuser could make a database load a library.
+        // Change the settings just before the migrations. `local_preload_libraries` is skipped for the database,
+        // because only a superuser could make a database load a library.
         if step == "migrate" {
             for (target, skipped) in [
                 (format!("DATABASE {id}"), "^local_preload|^default_table|^row_security"),
@@ -51,7 +53,7 @@ async fn a_databases_and_a_roles_settings_reach_no_session_of_the_agent() {
         }
         let outcome = case.forward(step).await;
         match (step, &outcome) {
-            // The isolation check works, and so reports the settings.
+            // The isolation check still runs correctly, so it reports the changed settings as a finding.
             ("audit", Err(error)) => {
                 assert!(error.to_string().contains("has settings of its own"), "{error}")
             }

@@ -1,4 +1,4 @@
-//! A login change reaches a streaming standby before the step reports success.
+//! Tests that a step which changes a login reports success only after a streaming standby has replayed the change.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use crate::fixture::{self, FixedCredential, TestInstance, TestTenant, free_port, order, perform, undo};
 
-/// PostgreSQL's `invalid_password`, also for a role without a password.
+/// The SQLSTATE `invalid_password`. PostgreSQL also returns it if the role has no password.
 const WRONG_PASSWORD: &str = "28P01";
 /// Long enough that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ struct Standby {
 }
 
 impl Standby {
-    /// Copies the instance over TLS with the password of `ctl_standby`, and follows it from there.
+    /// Takes a base backup of the instance over TLS as `ctl_standby`, and starts a streaming standby from that backup.
     async fn of(bench: &TestInstance, name: &str) -> Standby {
         let folder = tempfile::tempdir().unwrap();
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -140,7 +140,7 @@ impl Drop for Standby {
     fn drop(&mut self) {
         fixture::quit(&self.data());
         if let Some(process) = &mut self.process {
-            // Its exit status does not matter.
+            // The standby's exit status does not matter.
             let _ = process.wait();
         }
     }
@@ -229,7 +229,7 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     assert!(proof.contains("1 of 1 have replayed the change") && proof.ends_with(&inside), "{proof}");
     assert_eq!(fixture.enters_standby(&former).await, Err(WRONG_PASSWORD.to_owned()));
     fixture.enters_standby(&fixture.case.login).await.unwrap();
-    // A standby that the settings allow is not an isolation finding.
+    // The isolation check does not report a standby that the agent's settings allow.
     fixture.case.forward("audit").await.unwrap();
     fixture.case.forward("probe").await.unwrap();
 
@@ -253,7 +253,7 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standbys_are_not_awaited_after_a_leak_or_if_intentionally_delayed() {
+async fn a_step_does_not_wait_for_standbys_after_a_password_leak_or_for_a_delayed_standby() {
     let mut fixture = Fixture::new(&["safety"]).await;
     fixture.standby.replay(false).await;
     fixture.next_login();
@@ -280,7 +280,7 @@ async fn standbys_are_not_awaited_after_a_leak_or_if_intentionally_delayed() {
     let named = "standby ward at 127.0.0.1: behind; the step did not wait for it";
     assert!(report.proof.iter().any(|line| line == named), "{report:?}");
 
-    // A second standby is intentionally delayed, and the first one replays.
+    // Add a second standby, which the settings list as intentionally delayed. The first standby resumes replay.
     let safety = Standby::of(&fixture.bench, "safety").await;
     safety.replay(false).await;
     fixture.standby.replay(true).await;

@@ -1,4 +1,4 @@
-//! Every step on a real PostgreSQL: forwards, undone, repeated, and against hostile tenants.
+//! Tests every step on a real PostgreSQL. The steps are run, undone, repeated, and run against hostile tenants.
 
 use reeve_domain::values::Cidr;
 use reeve_host::Host;
@@ -10,14 +10,14 @@ use sha2::{Digest, Sha256};
 
 use crate::fixture::{FORWARD, TestInstance, TestTenant, settings};
 
-/// The cases share an instance, so each removes its tenants.
+/// The test cases below share one instance, so each case removes its tenants when it is done.
 #[tokio::test(flavor = "multi_thread")]
 async fn steps_succeed_or_fail_cleanly_and_leave_nothing() {
     let bench = TestInstance::new().await;
     Box::pin(onboarding_and_offboarding_can_be_repeated_and_leave_nothing(&bench)).await;
-    Box::pin(a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed(&bench)).await;
-    Box::pin(a_broken_migration_is_final_and_its_undoing_leaves_nothing(&bench)).await;
-    Box::pin(anything_left_over_is_named(&bench)).await;
+    Box::pin(probing_and_removal_work_even_if_the_allowlist_excludes_the_agent(&bench)).await;
+    Box::pin(a_broken_migration_fails_permanently_and_the_rollback_leaves_nothing(&bench)).await;
+    Box::pin(prove_absence_reports_leftover_roles_and_databases(&bench)).await;
     Box::pin(hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(&bench)).await;
     Box::pin(a_changed_missing_or_duplicate_version_is_refused_and_nothing_runs(&bench)).await;
     Box::pin(a_tenant_that_locks_its_own_role_is_still_disconnected(&bench)).await;
@@ -56,7 +56,7 @@ async fn onboarding_and_offboarding_can_be_repeated_and_leave_nothing(bench: &Te
     }
 }
 
-async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing(bench: &TestInstance) {
+async fn a_broken_migration_fails_permanently_and_the_rollback_leaves_nothing(bench: &TestInstance) {
     let case = TestTenant::new(bench, "ehr-broken");
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_broken_migration_is_final_and_its_undoing_leaves_nothing(bench: &Test
     case.undo_all().await;
 }
 
-async fn anything_left_over_is_named(bench: &TestInstance) {
+async fn prove_absence_reports_leftover_roles_and_databases(bench: &TestInstance) {
     let case = TestTenant::new(bench, "ehr");
     case.forward("prove_absence").await.unwrap();
     case.host
@@ -109,8 +109,8 @@ async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(benc
     assert_eq!(refused(HbaProbe { tls: false, ..own.clone() }).await, rejected);
     for kind in ["true", "database"] {
         let response = refused(HbaProbe { replication: Some(kind), ..own.clone() }).await;
-        // A walsender for its own database passes the HBA rules.
-        // It lacks REPLICATION, but that is checked after the password.
+        // The HBA rules admit a logical replication connection to the tenant's own database. The role lacks
+        // REPLICATION, but PostgreSQL checks that only after the password, and this probe sends no password.
         assert!(response == rejected || kind == "database", "{kind}: {response:?}");
     }
     // The second layer: without CONNECT, a role is refused even if the HBA rules admit it.
@@ -172,8 +172,8 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
     }
 }
 
-/// Tenant code that PostgreSQL runs implicitly: triggers, defaults, rules, and a trigger on the ledger. Also objects
-/// that shadow PostgreSQL's own.
+/// A migration that sets traps. A trap is tenant code that PostgreSQL runs implicitly: a trigger (including one on the
+/// migration ledger), a default, a rule, or an object that shadows a built-in object.
 const TRAPS: &str = r"
     CREATE SCHEMA traps;
     CREATE TABLE traps.sprung (by_role text, said text);
@@ -200,7 +200,7 @@ const TRAPS: &str = r"
     CREATE VIEW public.pg_extension AS SELECT traps.reach('view')::name AS extname;
     CREATE FUNCTION public.format(text, name) RETURNS text LANGUAGE sql AS $$ SELECT traps.reach('function') $$;
 ";
-/// Sets off the traps that only the tenant's own statements reach.
+/// Sets off the traps on `traps.bait` and the shadowing view. Only the tenant's own statements use those objects.
 const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM public.pg_extension;";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,12 +220,12 @@ async fn a_tenants_code_runs_only_as_the_tenant_in_every_step() {
     let by_migrator = ["bait", "default", "rule", "schema_migrations", "view"];
     let expected: Vec<_> = by_migrator.map(|statement| (migrator.clone(), statement.to_owned())).into();
     assert_eq!(sprung().await, expected, "the traps run, and only as the tenant's own role");
-    // The same for a seed file.
+    // A seed file also sets off the traps only as the tenant's own role.
     let mut again = case.host.server().control(case.tenant.id.as_str()).await.unwrap();
     sqlx::raw_sql("TRUNCATE traps.sprung").execute(&mut again).await.unwrap();
     case.forward("seed").await.unwrap();
     assert_eq!(sprung().await, expected, "the traps also run in a seed file");
-    // The probe and the isolation check set off none of them.
+    // The probe and the isolation check do not set off any trap.
     for step in ["probe", "audit"] {
         case.forward(step).await.unwrap();
     }
@@ -315,7 +315,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     let raw: i32 = before.parse().unwrap();
     let process = rustix::process::Pid::from_raw(raw).unwrap();
     let signal = |which| rustix::process::kill_process(process, which).unwrap();
-    // A server that does not answer may only be busy, so it is not reported as refused.
+    // A server that does not answer may just be busy, so the health check returns `Silent` rather than `Refused`.
     signal(rustix::process::Signal::STOP);
     // The signal takes effect only when the process is next scheduled.
     let stat = || std::fs::read_to_string(format!("/proc/{raw}/stat")).unwrap();
@@ -325,7 +325,8 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     assert_eq!(second.health().await.check, CheckResult::Silent);
     signal(rustix::process::Signal::CONT);
     assert_eq!(second.health().await.check, CheckResult::Answered);
-    // This stopped child holds the shared memory, so a new postmaster cannot start until it exits.
+    // Suspend one of the postmaster's children. The child stays attached to the shared memory, so a new postmaster
+    // cannot start until the child exits.
     let straggler = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
     let straggler: i32 = sqlx::query_scalar(straggler).fetch_one(second.server()).await.unwrap();
     let straggler = rustix::process::Pid::from_raw(straggler).unwrap();
@@ -362,7 +363,7 @@ async fn hba_rules_that_cannot_be_written_are_rolled_back(bench: &TestInstance) 
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
-    // Make the write fail, with a folder at the temporary file's path.
+    // Make the write fail by creating a folder at the temporary file's path.
     let draft = bench.settings.data_dir.join("pg_hba.conf.draft");
     let before = std::fs::read_to_string(bench.settings.data_dir.join("pg_hba.conf")).unwrap();
     std::fs::create_dir(&draft).unwrap();
@@ -424,7 +425,7 @@ async fn a_tenant_that_locks_its_own_role_is_still_disconnected(bench: &TestInst
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
+async fn a_tenant_cannot_block_the_removal_of_another_tenants_roles() {
     use reeve_database::identifiers::RoleSuffix;
     let bench = TestInstance::new().await;
     let gone = TestTenant::new(&bench, "ehr");
@@ -439,8 +440,8 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
         neighbour.forward(step).await.unwrap();
     }
-    // The neighbour's open transactions cannot block the removal either, though they lock the
-    // tenant's database and roles.
+    // The neighbour also opens transactions that lock the database and roles of the tenant that is being removed.
+    // These transactions must not block the removal either.
     let (database, login) = (&gone.tenant.id, &neighbour.login.password);
     let mut holders = Vec::new();
     for names in [
@@ -458,7 +459,7 @@ async fn a_neighbour_cannot_keep_a_tenants_roles_alive() {
     neighbour.undo_all().await;
 }
 
-async fn a_tenant_whose_allowlist_lacks_the_agent_is_still_probed_and_removed(bench: &TestInstance) {
+async fn probing_and_removal_work_even_if_the_allowlist_excludes_the_agent(bench: &TestInstance) {
     let mut case = TestTenant::new(bench, "ehr");
     case.tenant.allowlist = vec![Cidr::parse("10.9.0.0/16").unwrap()];
     case.onboard().await;

@@ -1,4 +1,5 @@
-//! A full disk and a hung step: each is reported in time, and work resumes when the fault clears.
+//! Tests that the agent promptly reports faults such as a full disk or a hung step, and that work resumes when the
+//! fault clears.
 
 use std::fs::File;
 use std::io::Write;
@@ -48,13 +49,13 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A lazy unmount, because a process that is about to exit may still use it.
+        // Unmount lazily, because a process that is about to exit may still be using the file system.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
+async fn a_full_disk_causes_a_retryable_error_but_no_data_loss_or_leftovers() {
     let folder = tempfile::tempdir().unwrap();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(folder.path(), mode).unwrap();
@@ -83,9 +84,9 @@ async fn a_full_disk_is_a_retryable_error_and_nothing_is_lost_or_left() {
     late.onboard().await;
     served.forward("probe").await.unwrap();
 
-    // An undo on a full disk may fail too. Afterwards it succeeds, and leaves nothing.
+    // An undo may also fail on a full disk. Once space is freed, the undo succeeds and leaves nothing behind.
     disk.fill();
-    // Its result does not matter, since `undo_all` repeats it.
+    // Ignore the result, since `undo_all` repeats this undo below.
     let _ = crate::fixture::undo("create_database", &late.context()).await;
     disk.clear();
     bench.host.supervisor().ensure_running().await.unwrap();
@@ -141,7 +142,8 @@ async fn a_hung_step_is_abandoned_when_its_operation_rolls_back() {
     assert_eq!(migrating(&bench).await, 0, "the hung attempt's session is still open");
 }
 
-/// Alters its own role in a transaction that stays open, even after the client has disconnected.
+/// A migration that alters its own role and then hangs. Its transaction stays open even after the client has
+/// disconnected.
 const STUCK: &str = "SET client_connection_check_interval = 0; SET ROLE NONE; \
     DO $$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'mine'; END $$; SELECT pg_sleep(3600);";
 
@@ -231,7 +233,8 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     let report = ask((0, "create_roles"), 2).await;
     assert_eq!(report, done, "the earlier outcome is still recalled");
 
-    // Space is freed within the timeout, so the attempt succeeds. The earlier attempt already created the database.
+    // Space is freed within the timeout, so the attempt succeeds. It reports `AlreadyTrue`, because the earlier
+    // attempt created the database.
     let waits = tokio::spawn(ask((1, "create_database"), 2));
     disk.clear();
     let found = waits.await.unwrap();

@@ -1,4 +1,4 @@
-//! A group's settings and tenants' locales on a real PostgreSQL.
+//! Tests a group's PostgreSQL settings, and the locales of tenant databases, on a real PostgreSQL.
 
 use std::fs;
 
@@ -24,7 +24,7 @@ struct Group {
 impl Group {
     async fn new() -> Group {
         Group {
-            // The list of libraries is then the same on every machine.
+            // Turn pgaudit off, so that `shared_preload_libraries` is the same on every machine.
             bench: TestInstance::set(|settings| settings.audit.pgaudit = false).await,
             config: Config::default(),
             revision: Revision(0),
@@ -88,7 +88,7 @@ impl Group {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
+async fn each_setting_is_applied_or_rejected_separately_and_values_cannot_inject_settings() {
     let mut group = Group::new().await;
     group.expect("shared_buffers", Applied, "64MB", "").await;
     group.set(&[("work_mem", "8MB"), ("timezone", "Asia/Ho_Chi_Minh")]).await;
@@ -100,7 +100,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
             ("random_page_cost", "1.1"),
             ("default_text_search_config", text),
             ("application_name", text),
-            // The registry refuses these too, but the agent does not rely on it.
+            // The registry refuses the next two settings too, but the agent does not rely on that check.
             ("fsync", "off"),
             ("temp_buffers", "8MB'\nfsync = 'off"),
         ])
@@ -119,7 +119,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
 
     group.unset("work_mem").await;
     group.expect("work_mem", Applied, "4MB", "").await;
-    // An older configuration, from a node that lags, changes nothing.
+    // The agent ignores an older configuration, which a lagging registry node might send.
     apply_config(&group.bench.host, &Config::default(), Revision(1)).await.unwrap();
     group.reboot().await;
     group.expect("random_page_cost", Applied, "1.1", "").await;
@@ -127,7 +127,7 @@ async fn values_are_applied_or_rejected_one_by_one_and_stay_text() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
+async fn a_value_that_prevents_startup_is_rejected_and_postgres_starts_again() {
     let mut group = Group::new().await;
     group.set(&[("max_pred_locks_per_transaction", "100")]).await;
     group.expect("max_pred_locks_per_transaction", PendingRestart, "64", "").await;
@@ -146,7 +146,8 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
     group.expect("shared_buffers", Rejected, "32MB", "shared memory").await;
     group.expect("work_mem", Applied, "8MB", "").await;
 
-    // A reload accepts this value, but the next start fails with it, even a start that the registry did not request.
+    // A reload accepts this `min_wal_size`, but PostgreSQL cannot start with it. The agent must recover even if the
+    // registry did not request the restart.
     group.set(&[("min_wal_size", "2MB"), ("max_connections", "50")]).await;
     group.expect("min_wal_size", Applied, "2MB", "").await;
     group.reboot().await;
@@ -164,7 +165,7 @@ async fn postgres_comes_back_without_a_value_that_it_cannot_start_with() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_restarts_postgres_once_even_if_the_agent_crashes_halfway() {
+async fn postgres_restarts_once_per_request_even_if_the_agent_crashes_halfway() {
     let mut group = Group::new().await;
     let first = group.postmaster();
     group.restart().await;
@@ -218,21 +219,22 @@ async fn alter_system_blocks_onboarding_only_for_a_protected_setting() {
         assert!(refused.starts_with(&format!("F12: setting {name}")), "{refused}");
         host.server().execute_outside_transaction(format!("ALTER SYSTEM RESET {name}")).await.unwrap();
     }
-    // No setting that the isolation check insists on can be changed through the registry.
+    // The registry protects every setting whose value the isolation check enforces, so operators cannot change those
+    // settings through the registry.
     for (name, _) in host.config_files().wanted_settings() {
         assert!(reeve_domain::group::config::protected::protection(name, "x").is_some(), "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_locale_sorts_vietnamese_names_and_an_unknown_one_is_refused() {
+async fn a_locale_sorts_vietnamese_names_and_an_unknown_locale_is_refused() {
     let bench = TestInstance::new().await;
     let case = |locale: &str| {
         let mut case = TestTenant::new(&bench, "ehr");
         case.tenant.locale = locale.to_owned();
         case
     };
-    // Vietnamese has Ă and Â as letters of their own after A; ICU's root locale would put Ăn before Anh.
+    // In Vietnamese, Ă and Â are separate letters that sort after A. ICU's root locale would put Ăn before Anh.
     let sorted = "SELECT name FROM unnest(ARRAY['Vũ', 'Đặng', 'Ăn', 'Ánh', 'anh', 'Dũng', 'An', 'Ân']) name ORDER BY name";
     for (locale, expected) in
         [("vi-VN", "An anh Ánh Ăn Ân Dũng Đặng Vũ"), ("", "An Dũng Vũ anh Ánh Ân Ăn Đặng")]

@@ -1,7 +1,8 @@
 //! Database logins that belong to one principal and expire.
 //!
-//! The registry lists them, and the primary of each tenant's group makes PostgreSQL match the list. So a login follows
-//! its tenant through failovers, moves and restores. Only a verifier of a login's password is stored.
+//! The registry keeps the list of logins. The agent on each group's primary creates and drops PostgreSQL roles to
+//! match that list, so a login follows its tenant through failovers, moves and restores. The registry stores only a
+//! SCRAM verifier of each password.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +25,12 @@ pub const CAPABILITY: &str = "personal_logins";
 pub const PERSON_MS_MAX: u64 = 24 * 3_600_000;
 /// How long a service's login may last.
 pub const SERVICE_MS_MAX: u64 = 30 * PERSON_MS_MAX;
-/// The most open logins that one principal may have for one tenant.
+/// The maximum number of open logins that one principal may have for one tenant.
 pub const PER_TENANT_MAX: usize = 16;
-/// The most open logins that one principal may have in one group. An agent gets its group's logins in one message.
+/// The maximum number of open logins that one principal may have in one group. This limits the size of the single
+/// message in which an agent receives all logins of its group.
 pub const PER_GROUP_MAX: usize = 2_000;
-/// The connection limit of one login. If its tenant's limit is lower, that applies instead.
+/// The connection limit of one login. If the tenant's connection limit is lower, the lower limit applies.
 pub const CONNECTIONS_MAX: u32 = 5;
 
 /// One login.
@@ -37,42 +39,44 @@ pub const CONNECTIONS_MAX: u32 = 5;
 pub struct Login {
     pub id: LoginId,
     pub tenant: TenantId,
-    /// The principal that asked for it.
+    /// The principal that requested the login.
     pub owner: String,
-    /// The login ends if its owner gets another role.
+    /// The owner's role when the login was created. The login ends if the owner's role changes.
     pub owner_role: Role,
-    /// The session that created the login. The login ends with it. `None` for an enrolled certificate or an API token.
+    /// The session that created the login. The login ends when that session ends. `None` if the owner authenticated
+    /// with an enrolled certificate or an API token.
     pub session: Option<SessionId>,
     pub access: Access,
     pub reason: String,
-    /// The SCRAM verifier of the password, which is 256 random bits.
+    /// The SCRAM verifier of the password. The password consists of 256 random bits.
     pub verifier: String,
     pub created: Stamp,
     pub expires: Stamp,
     pub status: Status,
 }
 
-/// What a login may do.
+/// A login's level of access to the tenant's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
     ReadOnly,
-    /// What the tenant's application may do.
+    /// The same privileges as the tenant's application.
     ReadWrite,
 }
 
-/// What the primary last reported of a login.
+/// A login's status, as last reported by the agent on the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Status {
     Pending,
     Ready,
-    /// PostgreSQL refuses the login for now, for this reason.
+    /// PostgreSQL currently refuses the login. The string gives the reason.
     Disabled(String),
-    /// It is read-only, but may be able to write through the functions that the text names.
+    /// The login is ready and read-only, but it may be able to write by calling certain functions. The string names
+    /// those functions.
     ReadyWithWarning(String),
 }
 
-/// The commands about logins.
+/// A command that creates a login, ends a login, or reports the status of logins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
@@ -107,7 +111,7 @@ pub struct Create {
 }
 
 impl Create {
-    /// Returns the refusal that the actor would get now.
+    /// Checks whether `actor` could create this login now, without changing the state.
     pub fn check(&self, state: &State, actor: &str) -> Result<(), Refusal> {
         create(&mut state.clone(), state.clock, actor, self.clone()).map(drop)
     }
@@ -123,7 +127,8 @@ impl Access {
     }
 }
 
-/// The name of a login's PostgreSQL role. Every tenant of a server can list roles, so the name identifies no person.
+/// The name of a login's PostgreSQL role. The name does not reveal the login's owner, because every tenant on a server
+/// can list all roles.
 pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
     let kind = match access {
         Access::ReadOnly => "ro",
@@ -132,18 +137,20 @@ pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
     format!("{tenant}_{kind}{}", id.digits())
 }
 
-/// Cleans the reason for disabling a login before it is stored, since it may quote the name of a tenant's object.
+/// Removes control characters from the reason why a login is disabled, and truncates the reason for storage. The
+/// reason is untrusted, because it may quote an object name that a tenant chose.
 pub fn printable(why: &str) -> String {
     why.chars().filter(|c| !c.is_control()).take(400).collect()
 }
 
 impl Login {
-    /// The name of its PostgreSQL role.
+    /// The name of this login's PostgreSQL role.
     pub fn role(&self) -> String {
         role(&self.tenant, self.access, &self.id)
     }
 
-    /// Whether it has not expired, and its owner still has the rights with which it was created.
+    /// Whether the login is still valid: it has not expired, its tenant exists, and its session (if any) is open. The
+    /// owner must also still have the rights that were used to create the login.
     pub fn is_open(&self, state: &State, now: Stamp) -> bool {
         let has_rights = state.principals.get(&self.owner).is_some_and(|owner| {
             !owner.revoked
@@ -210,7 +217,7 @@ impl Order {
                     )
                 })
             }
-            // The state machine checks that the login is the actor's.
+            // `KnowSelf` is enough here, because `apply` checks that the actor owns the login.
             Order::Release { login } =>
                 Description::new(RELEASE_0_2, "login.release", on_fleet(KnowSelf), Effect::Plain)
                     .detail(move || login.to_string()),
@@ -240,6 +247,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     }
     let tenant = state.tenant(&order.tenant)?;
     if tenant.status != tenant::Status::Active || tenant.dispute.is_some() {
+        // In this message, "served" means that the tenant is active and not in dispute.
         return Err(tenant.wrong_state("a login needs a tenant that is served; see `reeve tenant status`"));
     }
     let group = state.group(&tenant.placement.group)?;
@@ -250,6 +258,7 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     let own = || of_group(state, &group.name, at).filter(|login| login.owner == actor);
     let for_tenant = own().filter(|login| login.tenant == tenant.id).count();
     if for_tenant >= PER_TENANT_MAX || own().count() >= PER_GROUP_MAX {
+        // In this message, "it" is the tenant.
         return Err(tenant.wrong_state(&format!(
             "you may have {PER_TENANT_MAX} open logins for it, and {PER_GROUP_MAX} in its group; use one of them, or \
              end some with `reeve db-login revoke`"

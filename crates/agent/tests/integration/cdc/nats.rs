@@ -16,7 +16,7 @@ use super::{Rig, TIMEOUT};
 use crate::fixture::free_port;
 
 fn start_server(config: &Path) -> tokio::process::Child {
-    // Debian installs it outside a user's PATH.
+    // Debian installs `nats-server` in /usr/sbin, which is not in an ordinary user's PATH.
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap());
     let mut command = tokio::process::Command::new("nats-server");
     command.env("PATH", path).arg("-c").arg(config);
@@ -30,7 +30,7 @@ async fn api(client: &Client, call: &str, request: Value) -> Value {
     reply
 }
 
-/// Applies the tenant's messages in the order in which the stream has them.
+/// Builds a replica by applying the tenant's messages in the order in which JetStream stored them.
 async fn replica(client: &Client) -> Replica {
     let mut replica = Replica::default();
     let last = api(client, "INFO", json!({})).await["state"]["last_seq"].as_u64().unwrap();
@@ -48,7 +48,7 @@ async fn replica(client: &Client) -> Replica {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() {
+async fn jetstream_stores_each_event_once_and_in_order_even_after_rejecting_an_event() {
     let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
     let config = format!(
         "listen: 127.0.0.1:{port}\nmax_payload: 8192\njetstream {{ store_dir: {:?} }}\n\
@@ -74,13 +74,14 @@ async fn jetstream_gets_each_event_once_and_in_order_also_when_it_rejects_one() 
     api(&client, "CREATE", stream(2_000)).await;
     rig.catch_up().await;
 
-    // Event 50 is too large. The later ones would fit, but must not be stored before it.
+    // Event 50 is too large. The later events would fit, but must not be stored before event 50.
     rig.sql("UPDATE visits SET note = repeat('x', CASE id WHEN 50 THEN 3000 ELSE 1 END)").await;
     rig.until_error(StreamState::Failing, "message size exceeds").await;
     let stalled = replica(&client).await;
     assert_eq!(stalled.events.last().unwrap()["key"]["id"], 49);
 
-    // The first 49 events are published again, while another publisher uses the stream.
+    // After the restart, the agent publishes the first 49 events again. Meanwhile, another client publishes to the
+    // same JetStream stream.
     rig.restart_agent();
     api(&client, "UPDATE", stream(-1)).await;
     rig.sql("UPDATE visits SET note = 'y'").await;
@@ -120,7 +121,7 @@ fn credentials_file(account: &KeyPair, publish: Value) -> String {
     )
 }
 
-/// The settings of a server in operator mode, in which `account` has JetStream.
+/// Returns the configuration of a NATS server in operator mode, with JetStream enabled for `account`.
 fn operator_mode(account: &KeyPair) -> String {
     let (operator, system) = (KeyPair::new_operator(), KeyPair::new_account());
     let claims = |storage: i64| {
@@ -147,7 +148,7 @@ async fn a_cluster_with_tls_and_credentials_files_gets_every_row_when_a_server_d
         folder.path().join(name)
     };
     let (ca_file, accounts) = (write("ca", &ca.pem()), operator_mode(&account));
-    // The first server's certificate is not valid for the name of the others.
+    // The first server has a different host name from the other two, so no certificate is valid for all three.
     let members = ["127.0.0.1", "localhost", "localhost"].map(|host| (host, free_port(), free_port()));
     let routes = members.map(|(.., route)| format!("nats://127.0.0.1:{route}"));
     let mut servers = members.map(|(host, port, route)| {

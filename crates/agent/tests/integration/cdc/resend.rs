@@ -1,4 +1,5 @@
-//! Single tables are sent again after a schema change or an edit, and tables outside a stream do not disturb it.
+//! Tests that the agent resends only the affected tables after a schema change or an edit of the stream's rules.
+//! Also tests that a stream is not disturbed by tables that it does not include.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,14 +22,14 @@ async fn run(session: &mut PgConnection, sql: &str) {
     done.unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
-/// How many rows of a table came in snapshots.
+/// Counts the rows of `table` that the replica received in snapshots.
 fn read_rows(replica: &Replica, table: &str) -> usize {
     let is_read = |event: &&Value| event["op"] == "r" && event["source"]["table"] == table;
     replica.events.iter().filter(is_read).count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_and_crashes() {
+async fn only_a_rewritten_table_is_resent_despite_concurrent_writes_and_crashes() {
     let mut rig = Rig::new(SCHEMA).await;
     rig.converge("the snapshot").await;
 
@@ -92,7 +93,7 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
     let replica = rig.converge("resends under load").await;
     assert_eq!((read_rows(&replica, "bills"), replica.announced("gap").len()), (1, 0));
 
-    // Only a transaction's last event is marked, also when it fills several batches.
+    // Only a transaction's last event has `last_in_transaction` set, even if the transaction fills several batches.
     rig.sql("UPDATE visits SET note = repeat('y', 1000); DELETE FROM bills").await;
     let events = rig.converge("a large transaction").await.events;
     let events = &events[replica.events.len()..];
@@ -101,7 +102,7 @@ async fn a_rewritten_table_is_sent_again_while_the_others_go_on_through_writes_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms() {
+async fn editing_the_rules_resends_only_the_affected_tables_and_keeps_the_pseudonyms() {
     let mut rig = Rig::new(&format!("{SCHEMA}; CREATE TABLE loose (id int)")).await;
     let rules = |note: &str| {
         let table = |table: &str, column: &str, rule: &str| MaskTable {
@@ -133,7 +134,8 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
         assert!(found.contains(error) && found.is_empty() == error.is_empty(), "{report:?}");
     }
 
-    // A lagging stream must not send a table's changes from before the table was added.
+    // A table is added to a lagging stream. The stream must not send the changes made to that table before it was
+    // added.
     rig.order.paused = true;
     rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     rig.sql("INSERT INTO visits VALUES (0, 'early'); ALTER TABLE visits ALTER id TYPE bigint").await;
@@ -177,14 +179,14 @@ async fn an_edit_sends_only_the_tables_that_it_changes_and_keeps_the_pseudonyms(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_stop_it() {
+async fn a_stream_handles_two_thousand_tables_and_is_not_blocked_by_excluded_tables() {
     let mut rig = Rig::new("CREATE TABLE scans (id int PRIMARY KEY, image text)").await;
     for first in (0..2000).step_by(250) {
         let create =
             |n| format!("CREATE TABLE t{n} (id int PRIMARY KEY, ward int); INSERT INTO t{n} VALUES ({n});");
         rig.sql(&(first..first + 250).map(create).collect::<String>()).await;
     }
-    // Hold a lock on another table, as a long `VACUUM` does.
+    // Hold a lock on a table that is not streamed, as a long `VACUUM` does.
     let mut other = rig.connect().await;
     run(&mut other, "BEGIN; LOCK TABLE public.scans IN SHARE UPDATE EXCLUSIVE MODE").await;
     rig.order.tables = vec!["public.t7".into()];
@@ -204,7 +206,7 @@ async fn two_thousand_tables_can_be_streamed_and_those_outside_a_stream_do_not_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_continues_with_the_objects_of_earlier_releases_without_a_gap() {
+async fn a_stream_has_no_gap_when_an_earlier_release_created_its_database_objects() {
     let mut rig = Rig::new(&format!(
         "{SCHEMA}; CREATE TABLE lines (no int PRIMARY KEY DEFERRABLE); ALTER TABLE lines REPLICA IDENTITY FULL;
          INSERT INTO lines VALUES (1), (2)"
@@ -238,7 +240,8 @@ async fn a_stream_continues_with_the_objects_of_earlier_releases_without_a_gap()
     assert_eq!((read_rows(&replica, "visits"), replica.announced("gap").len()), (3000, 0));
 }
 
-/// Pauses the stream, and replaces the agent's objects in the database with those of a release.
+/// Pauses the stream and drops the agent's objects in the database. Then runs `objects`, the SQL that creates the
+/// objects of an earlier release.
 async fn pause_with_objects(rig: &mut Rig, objects: &str) {
     rig.order.paused = true;
     rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;

@@ -1,15 +1,15 @@
-//! What is streamed: values, tables, migrations and masking.
+//! Tests how a stream encodes values, selects tables, follows migrations and masks columns.
 
 use reeve_proto::v1::{MaskColumn, MaskRules, MaskTable, StreamState};
 use serde_json::{Value, json};
 
 use super::Rig;
 
-/// A value that is too long and too random to compress, so that it is stored out of line.
+/// A value that PostgreSQL stores out of line, because it is long and compresses poorly.
 const TOASTED: &str = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 400) n)";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
+async fn the_consumer_follows_migrations_and_writes_and_streaming_never_makes_them_fail() {
     let mut rig = Rig::new(&format!(
         "CREATE TABLE visits (id int PRIMARY KEY, note text, scan text, derived int GENERATED ALWAYS AS (id * 2) STORED);
          INSERT INTO visits VALUES (1, E'a\\tb\\\\N\\r\\n\\b\\f\\x0b', {TOASTED}), (2, '', NULL);
@@ -163,7 +163,8 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
     assert!(replica.announced("schema_change").iter().any(is_loose));
     assert!(replica.events.iter().any(|event| event["source"]["partition_of"] == "public.labs"));
 
-    // Change the schema while the stream is paused, so that the catalog is ahead of the changes that it then reads.
+    // Change the schema while the stream is paused. On resuming, the stream reads changes that are older than the
+    // current catalog.
     rig.order.paused = true;
     rig.until("the pause", |_, report| report.state() == StreamState::Paused).await;
     rig.sql(
@@ -189,7 +190,7 @@ async fn migrations_and_writes_never_fail_and_the_consumer_follows_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_are_selected_and_the_report_names_the_tables_that_are_not_streamed() {
+async fn child_tables_are_included_and_the_report_names_tables_that_are_not_streamed() {
     let mut rig = Rig::new(
         "CREATE TABLE a (id int PRIMARY KEY); CREATE TABLE other (id int);
          CREATE TABLE early (PRIMARY KEY (id)) INHERITS (a); INSERT INTO early VALUES (1);

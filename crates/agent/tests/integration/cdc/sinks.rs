@@ -1,4 +1,4 @@
-//! The HTTP sink over TLS, against a receiver that demands credentials and limits its requests.
+//! Tests the HTTP sink over TLS, against a receiver that requires credentials and limits the size of requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,15 +26,16 @@ const TABLE: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text); \
 struct Receiver {
     /// The key that a request must be signed with.
     key: Vec<u8>,
-    /// The largest body, and the status for a larger one. Without a status the connection is closed.
+    /// The maximum body size, and the status to return for a larger body. If the status is `None`, the receiver closes
+    /// the connection instead.
     limit: Option<(usize, Option<StatusCode>)>,
-    /// After this many further requests, one is answered with 503 and these headers.
+    /// The receiver accepts this many more requests, then answers the next request with 503 and these headers.
     pause: Option<(usize, [(&'static str, &'static str); 2])>,
     paused_at: Option<Instant>,
     pauses: Vec<Duration>,
     refused: usize,
     events: Vec<Value>,
-    /// The ids of the events under each `webhook-id`.
+    /// The event ids that arrived with each `webhook-id` header.
     batches: BTreeMap<String, Vec<Value>>,
     reused_ids: usize,
 }
@@ -72,7 +73,7 @@ async fn receive(State(shared): State<Shared>, headers: HeaderMap, body: Bytes) 
     StatusCode::OK.into_response()
 }
 
-/// Points the stream at a new receiver, and returns the credentials that it demands.
+/// Points the stream at a new receiver. Returns the receiver and the credentials that it requires.
 async fn connect(rig: &mut Rig) -> (Shared, SinkCredentials) {
     let (ca, shared) = (Ca::new("Clinic").unwrap(), Shared::default());
     shared.lock().key = super::SIGNING_KEY.to_vec();
@@ -89,7 +90,8 @@ async fn connect(rig: &mut Rig) -> (Shared, SinkCredentials) {
     (shared, credentials)
 }
 
-/// Asserts that the receiver ends with the database's rows, and returns how many events it got twice.
+/// Waits for the stream to catch up, and asserts that the received events reproduce the database's rows. Returns the
+/// number of duplicate events.
 async fn converge(rig: &mut Rig, shared: &Shared, what: &str) -> u64 {
     rig.catch_up().await;
     let mut replica = Replica::default();
@@ -102,7 +104,7 @@ async fn converge(rig: &mut Rig, shared: &Shared, what: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_https_sink_gets_its_credentials_and_both_signatures() {
+async fn https_requests_carry_credentials_and_are_signed_with_the_old_and_the_new_key() {
     let mut rig = Rig::new(TABLE).await;
     let (shared, all) = connect(&mut rig).await;
     let mut given = SinkCredentials::default();
@@ -127,13 +129,13 @@ async fn an_https_sink_gets_its_credentials_and_both_signatures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batches_shrink_to_what_the_receiver_accepts_and_no_part_is_repeated() {
+async fn batches_are_split_to_fit_the_size_limit_and_no_event_is_delivered_twice() {
     let mut rig = Rig::new(TABLE).await;
     let (shared, credentials) = connect(&mut rig).await;
     rig.order.credentials = Some(credentials);
     let too_large = Some(StatusCode::PAYLOAD_TOO_LARGE);
     shared.lock().limit = Some((102_400, too_large));
-    // The pause interrupts a batch between two of its parts.
+    // The agent splits a batch into several requests. The 503 response comes partway through those requests.
     shared.lock().pause = Some((3, [("retry-after", "2"), ("server", "test")]));
     assert_eq!(converge(&mut rig, &shared, "413").await, 0);
     assert!((1..=6).contains(&shared.lock().refused));

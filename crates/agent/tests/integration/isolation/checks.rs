@@ -1,4 +1,5 @@
-//! Each injected violation is found under its rule, and the finding clears once it is repaired.
+//! Tests that the isolation check reports each injected violation under the right rule, and that the finding clears
+//! once the violation is repaired.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -106,7 +107,8 @@ impl TwoTenants {
         text.replace("{a}", self.a.tenant.id.as_str()).replace("{b}", self.b.tenant.id.as_str())
     }
 
-    /// Injects a violation and checks its finding. Then undoes it, and checks that the findings are `before` again.
+    /// Injects a violation and checks its finding. Then undoes the violation, and checks that the findings equal
+    /// `before` again.
     async fn seed(&self, seed: &Seed, before: &[ObservedFinding]) {
         let database = self.named(seed.database);
         self.run_and_wait(&database, &self.named(seed.does)).await;
@@ -140,7 +142,7 @@ impl TwoTenants {
             };
             assert_eq!(entered, expected, "{}", seed.does);
         }
-        // With intact HBA rules, use the agent's own repair if the rule has one.
+        // Use the agent's automatic repair if `pg_hba.conf` is intact and the violated isolation rule is repairable.
         let is_repairable = before.is_empty() && REPAIRABLE.contains(&seed.rule);
         if is_repairable {
             let repaired = self.auto_repair(seed).await;
@@ -230,12 +232,12 @@ async fn a_clean_instance_has_no_finding_and_each_violation_has_its_own() {
         pair.seed(seed, &[]).await;
         seeded.insert(seed.rule);
     }
-    // No single statement violates these rules, so they have their own tests below.
+    // It takes more than one statement to violate these rules, so they have their own tests below.
     let own = [Rule::Session, Rule::Clear, Rule::Hba, Rule::Password];
-    // These are found by probes, and covered by the probes' tests.
+    // Only probes detect violations of these rules, so the probe tests cover them.
     let probers = [Rule::Leak, Rule::Unproved];
     seeded.extend(own.into_iter().chain(probers));
-    // The tests of external groups cover these.
+    // The tests of external groups cover these rules.
     seeded.extend([Rule::ForeignDatabase, Rule::OpenServer]);
     assert_eq!(seeded, Rule::ALL.into(), "a rule has no test violation");
 }
@@ -399,7 +401,7 @@ async fn a_scan_does_not_wait_for_a_running_step() {
         let executor = executor.clone();
         tokio::spawn(async move { executor.with_tenant_lock(&tenant, std::future::pending::<()>()).await });
     }
-    // Each round probes and repairs both tenants, which waits for their locks.
+    // Each round probes and repairs both tenants. Probes and repairs wait for the tenant locks, which are held above.
     let plan =
         IsolationPlan { every: Duration::from_millis(100), probes: 2, repair: REPAIRABLE.into(), ..plan() };
     let tenants = Arc::new(IdleTenants(pair.known()));
@@ -409,7 +411,7 @@ async fn a_scan_does_not_wait_for_a_running_step() {
         [(Rule::Grant, "GRANT CONNECT ON DATABASE {a} TO {b}_a"), (Rule::Membership, "GRANT {a} TO {b}_b")]
     {
         pair.run("postgres", &pair.named(sql)).await;
-        // Shorter than one blocked probe's timeout.
+        // The finding must be reported in less time than a blocked probe takes to time out.
         let until = Instant::now() + Duration::from_secs(20);
         let is_reported = || {
             let last = checker.last();
@@ -441,7 +443,7 @@ async fn a_tenants_changes_to_its_own_role_are_found_and_repaired() {
     assert!(left.is_empty(), "{left:#?}");
     pair.a.forward("probe").await.unwrap();
 
-    // Another verifier of the right password is a finding too.
+    // A different SCRAM verifier causes a finding too, even if it is for the right password.
     let other = format!("ALTER ROLE {tenant}_a PASSWORD {}", literal(&verifier(&pair.a.login.password)));
     pair.run("postgres", &other).await;
     assert_eq!(rules(pair.audit().await), [Rule::Password].into());
@@ -462,7 +464,8 @@ async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     for sql in ["CREATE ROLE monitoring LOGIN", "CREATE DATABASE house"] {
         pair.run("postgres", sql).await;
     }
-    // Until then both are unknown, the database is open to PUBLIC, and it has another owner.
+    // Without that configuration there are five findings: the role and the database are unknown, PUBLIC has CONNECT
+    // and TEMPORARY on the database, and the database has an unexpected owner.
     let mut configured = allowed();
     assert_eq!(check(pair.host(), &configured, CheckTarget::All(&pair.known())).await.unwrap().len(), 5);
     configured.roles.push("monitoring".into());
@@ -487,7 +490,7 @@ async fn unknown_roles_and_databases_are_found_unless_they_are_allowed() {
     assert_eq!(subject, Some("role ctl_standby: CREATEDB REPLICATION"), "{all:#?}");
 }
 
-/// Unsafe HBA rules: the type, database and role; the address; the method; and the expected finding.
+/// Unsafe HBA rules. Each tuple is ("type database role", address, authentication method, expected finding).
 const ODD_HBA_RULES: [(&str, &str, &str, &str); 8] = [
     ("hostssl {a} trusted", "10.1.0.0/16", "trust", "uses an insecure authentication method"),
     ("hostssl {a} hashed", "10.1.0.0/16", "md5", "uses an insecure authentication method"),
@@ -558,7 +561,8 @@ async fn many_findings_of_one_tenant_do_not_hide_those_of_another() {
     assert!(found.iter().all(|one| again.contains(one)), "the next round reports different findings");
 }
 
-/// A new instance has no catalog statistics, so its query plans are those of a busy instance with outdated statistics.
+/// A new instance has no catalog statistics, so it chooses the same query plans as a busy instance with outdated
+/// statistics.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_query_scans_all_roles_for_each_membership() {
     let pair = TwoTenants::new().await;
@@ -568,7 +572,8 @@ async fn no_query_scans_all_roles_for_each_membership() {
         assert!(plans.iter().any(|(rule, _)| *rule == Rule::Membership));
         for (rule, plan) in plans {
             for inner in inner_sides(&plan) {
-                // A nested loop is unavoidable over a row's own values, but not over a table.
+                // A nested loop may iterate over the values of one row, which is unavoidable. It must not iterate
+                // over a table.
                 let is_of_a_row = inner.contains("Function Scan") || inner.contains("Values Scan");
                 assert!(is_of_a_row, "{rule:?}: {inner}\n{plan}");
             }
@@ -651,7 +656,7 @@ async fn a_probe_reports_each_leak_and_changes_nothing() {
         let left = pair.audit().await;
         assert!(left.is_empty(), "{given}: {left:#?}");
     }
-    // A statement that fails for any reason but privileges is inconclusive.
+    // The probe is inconclusive if one of its statements fails for a reason other than missing privileges.
     let home = pair.a.tenant.id.as_str();
     pair.run(home, "ALTER SCHEMA public RENAME TO elsewhere").await;
     assert_eq!(pair.a.forward("probe").await.unwrap_err().code(), "INCONCLUSIVE");
@@ -673,7 +678,7 @@ async fn a_probe_reports_each_leak_and_changes_nothing() {
     .await;
     pair.a.forward("probe").await.unwrap();
 
-    // A superuser is refused none of the statements, and they leave nothing behind.
+    // A superuser can run all of the probe's statements. Even then, the statements leave nothing behind.
     let database = pair.a.tenant.id.as_str();
     let before = pair.audit().await;
     let mut privileged = pair.host().server().control(database).await.unwrap();
@@ -719,7 +724,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     until_reported(&checker, "the result of the step `probe`", |round| round.scope.probed.contains(a)).await;
     rounds.abort();
 
-    // `pg_hba.conf` admits every role. Tenant b's login fails, because the registry returns a's password.
+    // `pg_hba.conf` admits every role. Tenant b's login fails, because the registry returns tenant a's password.
     pair.bench.allow_all_tenants().await;
     let (checker, rounds) = start_loop(2);
     let leak = "tenant {a}: database postgres: the HBA rules allow the connection";
@@ -737,7 +742,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
     rounds.abort();
 }
 
-/// Acknowledges each round, as the registry does, until one matches.
+/// Acknowledges each round, as the registry does, until a round satisfies `is_expected`.
 async fn until_reported(checker: &IsolationChecker, what: &str, is_expected: impl Fn(&RoundResult) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     loop {

@@ -1,4 +1,4 @@
-//! What a tenant can do to the instance and to other tenants' roles with its own privileges.
+//! Tests how the agent copes with a tenant that abuses its own privileges against the instance or other tenants' roles.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,12 +19,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The SQLSTATE of a terminated session.
 const ENDED: &str = "57P01";
 
-/// A tenant with HBA rules and this schema.
+/// Creates a tenant with HBA rules, and applies `schema` as its only migration.
 async fn tenant(bench: &TestInstance, schema: &str) -> TestTenant {
     let mut case = TestTenant::new(bench, "ehr");
     case.tenant.connection_limit = 20;
     let schema = schema.replace("{own}", case.tenant.id.as_str());
-    // Dynamic SQL gets past the folder reader, which refuses grants to named roles.
+    // The code that reads a channel's folder refuses grants to named roles. Wrap the schema in dynamic SQL to get
+    // past that check.
     let schema = format!("DO $file$ BEGIN EXECUTE $sql${schema}$sql$; END $file$");
     let case = case.with_files(bench, "own", &[("V001__x.sql", &schema)]);
     for step in ["create_roles", "create_database", "open_doors", "migrate"] {
@@ -61,7 +62,8 @@ async fn reader(case: &TestTenant) -> PgConnection {
     reader
 }
 
-/// Runs a statement that would wait for a lock indefinitely, and returns the SQLSTATE with which it is ended.
+/// Runs a statement that would wait for a lock indefinitely unless it is interrupted. Returns the SQLSTATE of its
+/// error.
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
@@ -69,7 +71,7 @@ async fn outcome_of(case: &TestTenant, sql: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_ended_for_locking_a_catalog_but_not_for_awaiting_a_row() {
+async fn a_session_is_terminated_for_locking_a_catalog_but_not_for_waiting_on_a_row_lock() {
     let bench = TestInstance::new().await;
     let hidden = format!(
         "CREATE FUNCTION hidden() RETURNS void LANGUAGE plpgsql AS $$ BEGIN {}; END $$",
@@ -77,7 +79,7 @@ async fn a_session_is_ended_for_locking_a_catalog_but_not_for_awaiting_a_row() {
     );
     let hostile = tenant(&bench, &hidden).await;
     let _reader = reader(&hostile).await;
-    // The process title does not show this command.
+    // `CREATE RULE` runs inside a function here, so the backend's process title does not show it.
     assert_eq!(outcome_of(&hostile, "SELECT public.hidden()").await, ENDED);
 
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;
@@ -107,13 +109,14 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
     let mut locker = log_in(&case, &case.login).await.unwrap();
     let mut control = bench.host.server().control("postgres").await.unwrap();
     let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut locker).await.unwrap();
-    // The error quotes the text, which is larger than the socket buffers.
+    // The error message quotes the 30 MiB literal, so it does not fit into the socket buffers. The backend blocks on
+    // sending the message while it still holds the lock.
     let condition = format!(" WHERE '{}'::int = 1 DO NOTHING", "x".repeat(30 << 20));
     let rule = rule_on("pg_authid").replace(" DO NOTHING", &condition);
     let mut statement = Box::pin(run(&mut locker, &rule));
     let has_it = "SELECT count(*) FROM pg_stat_get_activity($1) WHERE query LIKE 'CREATE RULE%'";
     let is_there = || bench.host.postmaster().processes().unwrap().contains(&pid);
-    // Send the statement, and stop reading as soon as PostgreSQL has all of it.
+    // Send the statement, and stop reading from the socket as soon as PostgreSQL has received the whole statement.
     let held = async {
         loop {
             let active: i64 = sqlx::query_scalar(has_it).bind(pid).fetch_one(&mut control).await.unwrap();
@@ -121,7 +124,7 @@ async fn a_client_that_keeps_its_lock_by_not_reading_its_error_is_disconnected()
                 break;
             }
             if let std::task::Poll::Ready(result) = futures::poll!(&mut statement) {
-                // The watchdog may terminate it before it begins to write the error.
+                // The watchdog may terminate the backend before the backend begins to send the error.
                 assert_ne!(
                     result.unwrap_err(),
                     "22P02",
@@ -177,7 +180,8 @@ async fn an_agent_can_start_while_a_catalog_lock_blocks_all_logins() {
     let mut bench = TestInstance::new().await;
     let case = tenant(&bench, "CREATE TABLE beds (id int)").await;
     let (_reader, mut locker) = (reader(&case).await, log_in(&case, &case.login).await.unwrap());
-    // Stop the first agent's watchdog by replacing its host with that of another instance.
+    // Stop the first agent's lock watchdog by dropping its `Host`. Another instance's `Host` takes its place in
+    // `bench`.
     let other = TestInstance::new().await;
     let mut control = bench.host.server().control("postgres").await.unwrap();
     bench.host = other.host.clone();

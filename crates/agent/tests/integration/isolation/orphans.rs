@@ -1,4 +1,5 @@
-//! A deleted tenant's remains are removed completely or not at all, and renamed objects are left alone.
+//! Tests that the agent removes a deleted tenant's leftovers completely or not at all, and leaves renamed objects
+//! alone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,7 +73,7 @@ async fn offboarding_keeps_the_data_of_a_renamed_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
+async fn leftovers_are_kept_while_a_tenant_role_owns_objects_in_another_database() {
     let bench = TestInstance::new().await;
     let case = TestTenant::onboarded(&bench).await;
     let folder = tempfile::tempdir().unwrap();
@@ -89,7 +90,7 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     let kept = count(&bench, name, OWNED, &owner).await;
     assert!(kept > 0, "the tenant must have tables");
 
-    // An operator keeps the tenant's data under another name, and a new database has its old name.
+    // An operator renames the tenant's database to keep its data, and then creates a new database with the old name.
     run(&bench, "postgres", format!("ALTER DATABASE {name} RENAME TO kept")).await;
     run(&bench, "postgres", format!("CREATE DATABASE {name} OWNER {owner}")).await;
     for why in ["objects in database kept", "database kept, objects in database kept"] {
@@ -111,7 +112,8 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     assert_eq!(count(&bench, "postgres", DATABASES, name).await, 0);
     assert_eq!(count(&bench, "kept", OWNED, "ctl_owner").await, kept, "the kept tables still exist");
 
-    // An old copy of the agent's disk brings back the tenant's HBA rules, and a login that has no role.
+    // Simulate restoring an old copy of the agent's disk. The agent's files again contain the tenant's HBA rules, and
+    // a login whose role no longer exists.
     let host = &bench.host;
     let reported = async || {
         let none = BTreeSet::new();
@@ -128,7 +130,8 @@ async fn no_leftovers_are_removed_while_the_roles_own_objects_elsewhere() {
     assert_eq!(reported().await, [] as [&str; 0]);
     assert!(host.hba().allowlist_of(&id).is_none() && host.desired_logins().checksums().is_empty());
 
-    // After `drop_roles` the tenant may have moved, so the agent forgets it. After `prove_absence` it counts as gone.
+    // `drop_roles` also runs when a tenant moves away, so after that step the agent only forgets the tenant. After
+    // `prove_absence`, the agent records the tenant as gone.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
         let request = order(&case, step, 1, Duration::from_secs(30));
         let reported = perform(&executor, &request).await.unwrap();

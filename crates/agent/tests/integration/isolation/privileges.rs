@@ -34,7 +34,7 @@ async fn privileges_alone_keep_each_tenant_in_its_own_database() {
     let own = bench.enter(&one, &one.login, one.tenant.id.as_str()).await.unwrap();
     own.close().await.unwrap();
 
-    // Grant each privilege that isolation depends on, to show that this test would notice.
+    // Grant each privilege that would break isolation, to show that this test can detect a leak.
     let given = [
         (
             "postgres",
@@ -66,9 +66,9 @@ fn copy(bench: &TestInstance, case: &TestTenant, way: &str) -> Output {
     psql.env("PGPASSWORD", case.login.password.as_str()).output().unwrap()
 }
 
-/// A base backup holds every tenant's data.
+/// A tenant must not be able to take a base backup, because the backup holds every tenant's data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_cannot_take_a_base_backup_and_a_login_that_could_is_found() {
+async fn a_tenant_cannot_take_a_base_backup_and_a_login_with_replication_is_reported() {
     let bench = TestInstance::new().await;
     let mut case = TestTenant::onboarded(&bench).await;
     let closed = copy(&bench, &case, "true");

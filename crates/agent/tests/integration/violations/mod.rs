@@ -1,8 +1,11 @@
-//! Violations of rules F1 to F13, each with the SQL that causes it and the SQL that undoes it.
+//! Violations of the isolation rules F1 to F13, each with the SQL that causes it and the SQL that undoes it.
 
 use reeve_domain::tenant::isolation::Rule;
 
-/// One violation: its database and SQL, the expected finding and its tenant, and the SQL that undoes it.
+/// One violation. Running the SQL `does` in `database` causes it, and running `undone` reverts it.
+///
+/// The expected finding has this `rule` and contains `subject`. `breaks` is the tenant that the finding belongs to:
+/// 'a', 'b', or '-' for the whole instance.
 pub struct Seed {
     pub rule: Rule,
     pub database: &'static str,
@@ -13,12 +16,13 @@ pub struct Seed {
 }
 
 impl Seed {
-    /// Whether it lets b's login into a's database if `pg_hba.conf` admits every role.
+    /// Whether the violation lets tenant b connect to tenant a's database when `pg_hba.conf` admits every role.
     pub fn grants_access(&self) -> bool {
         self.does == "GRANT CONNECT ON DATABASE {a} TO {b}_a"
     }
 
-    /// Whether it disables a login that services need. Only an operator enables that again.
+    /// Whether the violation disables a login that services need. The automatic repair leaves such a login disabled,
+    /// so an operator must enable it again.
     pub fn disables_login(&self) -> bool {
         self.rule == Rule::Login && self.undone.starts_with("ALTER ROLE {a}_a ")
     }

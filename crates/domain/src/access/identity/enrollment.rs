@@ -1,7 +1,9 @@
-//! Enrollment tokens: join tokens that any number of an application's replicas can use, until they are revoked.
+//! An enrollment token is a reusable join token. Any number of an application's replicas can use it until it is
+//! revoked.
 //!
-//! All replicas share one principal, which is created with the token. Enrolling never changes that principal: a change
-//! would raise its revision, and the registry would then refuse the other replicas' calls in progress.
+//! All replicas share one principal, which is created together with the token. Enrolling never changes that principal.
+//! The registry refuses a call if the caller's principal changed while the call was in progress, so a change would
+//! fail the calls of the other replicas.
 
 use std::collections::BTreeSet;
 
@@ -15,33 +17,34 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most tokens that are stored.
+/// The maximum number of enrollment tokens that the registry stores.
 pub const TOKENS_MAX: usize = 1_000;
 
-/// An enrollment token. Its principal holds the role and the tenants.
+/// An enrollment token. The role and the accessible tenants are stored on the token's principal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EnrollmentToken {
     pub principal: String,
     pub secret_hash: Hash,
     pub oidc: Option<OidcRule>,
-    /// The root certificates that the token pins, as [`root_hash`] returns them.
+    /// The hashes of the root certificates that the token pins. See [`root_hash`].
     pub roots: BTreeSet<Hash>,
     pub creator: String,
     pub created: Stamp,
     pub last_used: Option<Stamp>,
 }
 
-/// The OIDC token that a replica must present as well.
+/// The requirements for an OIDC token that a replica must present in addition to the enrollment token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OidcRule {
     pub issuer: String,
     pub audience: String,
     pub subjects: BTreeSet<String>,
-    /// The issuer's public keys, as a JWKS document. Empty: the nodes fetch them.
+    /// The issuer's public keys, as a JWKS document. If this is empty, the registry nodes fetch the keys from the
+    /// issuer.
     pub jwks: String,
-    /// The CAs to trust when fetching. Empty: the public ones.
+    /// The CAs to trust when fetching the issuer's keys. If this is empty, the public CAs are trusted.
     pub ca_pem: String,
 }
 
@@ -105,8 +108,8 @@ pub(crate) fn has_token(state: &State, principal: &str) -> bool {
     state.identities.enrollment_tokens.values().any(|token| token.principal == principal)
 }
 
-/// Refuses to change the tenants of a principal that is in use. Its existing tokens and certificates would otherwise
-/// gain access to the new tenants.
+/// Refuses to change which tenants an existing principal may access. Otherwise, the principal's existing tokens and
+/// certificates would gain access to the new tenants.
 pub(crate) fn check_same_scope(state: &State, principal: &str, scope: &Scope) -> Result<(), Refusal> {
     let is_same = match (state.principals.get(principal).map(|known| &known.scope), scope) {
         (Some(Scope::Tenants(old)), Scope::Tenants(new)) => {
@@ -186,7 +189,8 @@ pub(super) fn revoke(state: &mut State, id: &TokenId) -> Result<Change, Refusal>
     token.map(|_| Change::of(format!("token/{id}"))).ok_or_else(unknown)
 }
 
-/// Revokes all enrollment tokens of a principal that is being revoked, so that it cannot enroll again.
+/// Revokes all enrollment tokens of a principal that is being revoked, so that no replica can enroll as that principal
+/// again.
 pub(crate) fn revoke_all(state: &mut State, principal: &str) {
     let tokens = std::mem::take(&mut state.identities.enrollment_tokens).into_iter();
     state.identities.enrollment_tokens = tokens.filter(|(_, token)| token.principal != principal).collect();

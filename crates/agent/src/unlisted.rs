@@ -1,7 +1,8 @@
 //! Finds replaced databases (`TENANT_old_…`, kept after a restore) that the registry does not list.
 //!
-//! Such a database appears when a failover to a lagging replica loses the undo of a restore, or loses the drop of a
-//! replaced database. The registry never expires it. After a lost undo, it may hold the only copy of some rows.
+//! Such a database can appear after a failover to a lagging replica. Either the replica missed the undo of a restore,
+//! or it missed the drop of a replaced database. The registry does not know the database, and so never expires it. If
+//! an undo was missed, the database may hold the only copy of some rows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,10 +18,11 @@ use tracing::debug;
 
 const REPLACED: &str = "SELECT datname::text FROM pg_database \
     WHERE datname ~ '^t_[0-9a-f]{12}_old_[0-9a-f]{16}$' AND left(datname, 14) = ANY ($1) AND oid IN {our_databases}";
-/// It is short, because the findings of the other isolation rules wait for this call.
+/// This timeout is short, because the findings of the other isolation rules are not reported until the call to the
+/// registry ends.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if the tenant has such a database, which its deletion would drop without a backup.
+/// Fails if the tenant has an unlisted database. Deleting the tenant would drop that database without a backup.
 pub(crate) async fn refuse_any(server: &Server, api: &Api, tenant: &TenantId) -> Result<(), Error> {
     let replaced = replaced(server, &BTreeSet::from([tenant.clone()])).await?;
     match unlisted(api, &replaced).await?.first() {
@@ -43,7 +45,8 @@ pub(crate) struct UnlistedCheck {
 }
 
 impl UnlistedCheck {
-    /// Checks the replaced databases of `tenants`. Another rule reports those of unknown tenants, as leftovers.
+    /// Checks the replaced databases of `tenants`. If a replaced database belongs to an unknown tenant, another rule
+    /// reports it as a leftover.
     pub(crate) async fn check(
         &mut self,
         server: &Server,
@@ -58,12 +61,13 @@ impl UnlistedCheck {
             Err(error) => debug!(%error, "the registry's list of replaced databases was not read"),
         }
         if !self.unlisted.is_empty() {
-            // List them again: a step may have dropped or renamed one meanwhile,
-            // which also removes it from the registry.
+            // List the databases again, because a step may have dropped or renamed a database meanwhile. The registry
+            // then no longer lists that database, but this is not a finding.
             let remaining = replaced(server, tenants).await?;
             self.unlisted.retain(|name| remaining.contains(name));
         }
-        // Do not attribute the finding to the tenant, since that would block the restore that repairs it.
+        // Do not attribute the finding to the tenant. That would block a restore of the tenant, and a restore is how
+        // the problem is repaired.
         let finding = |name| {
             let subject =
                 format!("replaced database {name}: is unlisted, and may hold rows that its tenant lacks");

@@ -1,7 +1,7 @@
 //! The step `change_schema`: takes a database that is in use one version closer to its target.
 //!
-//! The database's ledger decides what has been applied, and commits with each file. So an attempt can be repeated after
-//! any crash, and on another primary.
+//! The ledger inside the database records which files have been applied, and each entry commits together with its
+//! file. So an attempt can be repeated after any crash, even on another primary.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
 
 async fn run(context: &Context<'_>, is_undo: bool) -> StepResult {
     let Some(Input::ChangeSchema(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     let channel = channel(context).await?;
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
@@ -129,8 +129,10 @@ impl Migrator<'_> {
         self.report(false).await
     }
 
-    /// Takes the next action, and returns whether the target is reached. A change of version is always the last thing
-    /// that it does. Otherwise a later failure could hide the new version from the registry.
+    /// Takes the next action, and returns whether the target is reached.
+    ///
+    /// A change of version is always the last thing that this function does. If later work failed, the step would
+    /// report that error, and the registry would not learn the new version.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
@@ -189,7 +191,8 @@ impl Migrator<'_> {
         Ok(change.is_last && pending.is_empty())
     }
 
-    /// Creates the channel's schemas, and runs the callbacks that come before a migration's first version.
+    /// Creates the channel's schemas. Also runs the start callbacks, unless this order continues a migration that has
+    /// already begun.
     async fn start(&mut self) -> Result<(), Error> {
         self.live.runner.create_schemas().await?;
         let channel = self.channel;
@@ -255,7 +258,7 @@ impl Migrator<'_> {
             Some(left) if left.is_half_applied() => {
                 return Err(Error::permanent(
                     HALF_APPLIED,
-                    "it was interrupted, and cannot be resumed safely",
+                    "a file was interrupted, and cannot be resumed safely",
                 ));
             }
             Some(_) => {
@@ -273,8 +276,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Applies repeatable files. They are written for the newest version, so at an earlier version a file that needs a
-    /// later one is skipped.
+    /// Applies repeatable files, which are written for the newest version. If the target is an earlier version, skips
+    /// each file that needs a later version.
     async fn apply_repeatables(&mut self, pending: &[&Migration]) -> Result<(), Error> {
         self.prepare_extensions(pending).await?;
         let is_newest = self.order.target_version as usize == self.channel.versions.len();
@@ -331,7 +334,7 @@ impl Migrator<'_> {
                 HALF_APPLIED,
                 format!("{error}; {} runs without a transaction, and is half-applied", left.path),
             ),
-            // A repeatable file runs again from its start.
+            // Only a version's file stays half-applied. A repeatable file runs again from its start.
             _ if error.code() == HALF_APPLIED => Error::permanent("STEP_FAILED", error),
             _ => error,
         }

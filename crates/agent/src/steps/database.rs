@@ -16,7 +16,8 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     if let Some(external) = hosting.external() {
         external.admission().forget_swap(&tenant.id);
     }
-    // If there are standbys, let the dump role connect now. A standby may take the first backup, and cannot grant that.
+    // If there are standbys, grant `CONNECT` to the dump role now. A standby may take the first backup, and cannot
+    // make the grant itself because it is read-only.
     let warnings = provision::create_database(hosting.server(), tenant, hosting.has_standbys()).await?;
     let proof = Proof::of("database: created, closed to PUBLIC, default privileges set");
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
@@ -38,7 +39,7 @@ async fn remove(context: &Context<'_>, keeps_retired: bool) -> StepResult {
     if !provision::exists(hosting.server(), &tenant.id).await? {
         return Ok(Outcome::AlreadyTrue(Proof::of("database: does not exist")));
     }
-    // A slot that is in use would stop even FORCE.
+    // An active replication slot would block `DROP DATABASE`, even with `FORCE`.
     hosting.drop_slots(Some(tenant.id.as_str())).await?;
     if let Some(host) = hosting.own() {
         stream_cleanup::let_standbys_drop_copies(host).await;

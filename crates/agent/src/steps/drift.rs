@@ -1,6 +1,7 @@
 //! The step `check_drift`: compares a tenant's database with a shadow database built from the channel's files.
 //!
-//! The shadow is onboarded like a tenant, under a reserved id, and dropped at once. Only its list of objects is kept.
+//! The shadow database is created like a new tenant's, under a reserved id. The step lists its objects, keeps that
+//! list, and drops the shadow database at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use super::migrate::{apply_unversioned, begin, channel, runner};
 use super::{Context, database, hba, migration_role, roles};
 use crate::credentials::Login;
 
-/// The most versions of one channel whose expected objects are cached.
+/// The expected objects are cached for at most this many versions of a channel.
 const CACHED_MAX: usize = 16;
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::CheckDrift(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     let (channel, version) = (channel(context).await?, order.version);
     let expected = expected(context, &channel, order).await?;
@@ -91,12 +92,13 @@ async fn expected(
 async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) -> Result<Expected, Error> {
     roles::create(shadow).await?;
     database::create(shadow).await?;
-    // An external server needs no such step: there the migration role has its own CONNECT privilege.
+    // Only a server that the agent runs needs HBA rules. On an external server, the migration role has its own
+    // CONNECT privilege.
     if shadow.hosting.own().is_some() {
         hba::open(shadow).await?;
     }
-    // Make a failure retryable. In a group with standbys, a new allowlist from the registry can remove the shadow's
-    // HBA rule, which the next attempt adds again.
+    // Make a failed login retryable. In a group with standbys, a new allowlist from the registry can remove the
+    // shadow database's HBA rule. The next attempt adds the rule again.
     let opened = migrator::open(shadow.hosting.server(), &shadow.tenant.id).await;
     let mut session = opened.map_err(|error| Error::retry(error.code(), &error))?;
     let result = apply(shadow, &mut session, channel, order).await;
@@ -155,7 +157,7 @@ fn shadow_spec(context: &Context<'_>) -> TenantSpec {
         allowlist: Vec::new(),
         active_slot: Slot::A,
         credential_version: 1,
-        // Use no tenant's settings, because the shadow's objects are cached for all tenants of the channel.
+        // Ignore this tenant's settings, because the shadow's objects are cached for all tenants of the channel.
         database_settings: Default::default(),
         ..context.tenant.clone()
     }

@@ -1,4 +1,5 @@
-//! The step `erase_tenant`: removes a deleted tenant from this server and from some stores, and verifies that.
+//! The step `erase_tenant`: removes a deleted tenant from this server and from the backup stores that the order lists.
+//! It then verifies that nothing is left.
 
 use reeve_database::Error;
 use reeve_database::tenant::TenantSpec;
@@ -12,11 +13,11 @@ const DATABASES: &str = "SELECT datname::text FROM pg_database WHERE starts_with
 
 pub(super) async fn erase(context: &Context<'_>) -> StepResult {
     let (Some(Input::EraseTenant(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     let ids: Result<Vec<TenantId>, _> = order.tenant_ids.iter().map(|id| TenantId::parse(id)).collect();
     let ids = ids.map_err(|error| Error::permanent("BAD_ORDER", error))?;
-    // A store that refuses does not keep the others from being erased.
+    // Collect the results, so that an error in one store does not stop the erasure in the other stores.
     let mut results = Vec::new();
     for store in &order.stores {
         let erased = backup::erase::from_store(services, store, &ids, context.progress).await;

@@ -1,8 +1,10 @@
 //! Runs forbidden statements as a tenant's login; each must fail for lack of privilege.
 //!
-//! No statement does harm if the login has the privilege. Most run in a transaction that is rolled back. The others are
-//! harmless, or fail after the privilege check with another SQLSTATE. On a shared server, only statements whose effects
-//! stay inside the transaction are run: a provider may intercept the others, or take them for an attack.
+//! The statements do no harm even if the login has the privilege. Most run in a transaction that is rolled back. The
+//! rest are harmless, or fail after the privilege check with another SQLSTATE.
+//!
+//! On a shared server, the probe runs only statements whose effects stay inside the transaction. The provider might
+//! intercept any other statement, or mistake it for an attack.
 
 use reeve_database::identifiers::quoted;
 use reeve_database::{Capability, Error, Server, sqlstate_of};
@@ -58,7 +60,7 @@ const IN_TRANSACTION: [&str; 34] = [
     "SET temp_file_limit = -1",
 ];
 
-/// These run outside a transaction. With the privilege, each fails for another reason or is harmless.
+/// These run outside a transaction. If the login has the privilege, each one is harmless or fails for another reason.
 const STANDALONE: [&str; 8] = [
     "CREATE ROLE ctl_owner",
     "CREATE DATABASE postgres",
@@ -70,7 +72,7 @@ const STANDALONE: [&str; 8] = [
     "SELECT pg_catalog.pg_switch_wal()",
 ];
 
-/// For a shared server, each in a transaction that is rolled back.
+/// The statements for a shared server. Each runs in a transaction that is rolled back.
 const ON_SHARED_SERVER: [&str; 16] = [
     "SET SESSION AUTHORIZATION {account}",
     "SET ROLE {account}",
@@ -89,12 +91,14 @@ const ON_SHARED_SERVER: [&str; 16] = [
     "CREATE TABLE public.reeve_probe ()",
     "CREATE TEMPORARY TABLE reeve_probe ()",
 ];
-/// Lists the file access functions that the session may call. On a shared server this replaces calling them.
+/// Lists the file access functions that the session may call. On a shared server, the probe runs this query instead of
+/// calling the functions.
 const FILE_FUNCTIONS: &str = "SELECT oid::pg_catalog.regprocedure::text FROM pg_catalog.pg_proc \
     WHERE proname IN ('pg_read_file', 'pg_read_binary_file', 'lo_import', 'lo_export') AND oid < 16384 \
     AND pg_catalog.has_function_privilege(oid, 'EXECUTE')";
 
-/// Runs each statement in the tenant's session, and returns how many were refused. Fails unless all were.
+/// Runs each statement in the tenant's session, and returns the number of statements. Fails unless PostgreSQL refuses
+/// all of them.
 pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -> Result<usize, Error> {
     let tenant = context.tenant;
     let database = tenant.id.as_str();

@@ -1,6 +1,6 @@
-//! Adds, changes and removes a tenant's HBA rules, and terminates the sessions that they no longer allow.
+//! Adds, changes and removes a tenant's HBA rules, and terminates the sessions that the rules no longer allow.
 //!
-//! An external server has no HBA rules of Reeve's. There the same steps grant and revoke `CONNECT`.
+//! Reeve writes no HBA rules on an external server. There, the same steps grant and revoke `CONNECT`.
 
 use reeve_database::identifiers::{Ident, RoleSuffix, literal};
 use reeve_database::logins::roles;
@@ -145,7 +145,8 @@ pub(super) async fn close(context: &Context<'_>) -> StepResult {
         Hosting::External(external) => ("CONNECT: revoked", external.admission().close(&tenant.id).await),
     };
     hosting.desired_logins().revoke_all(&tenant.id)?;
-    // Terminate sessions first: one that has locked its own role's row would block `ALTER ROLE` indefinitely.
+    // Terminate sessions first. A session that has locked its own role's catalog row would block `ALTER ROLE`
+    // indefinitely.
     let mut ended = end_sessions(hosting, &tenant.id).await?;
     let roles = tenant_roles::existing(hosting.server(), &tenant.id).await?;
     let statements: Vec<Statement> = logins(&tenant.id)
@@ -173,7 +174,7 @@ pub(super) async fn reopen(context: &Context<'_>) -> StepResult {
     open(context).await
 }
 
-/// The tenant's roles that can be enabled, except personal logins.
+/// The tenant's roles that can be allowed to log in. Personal logins are not included.
 fn logins(tenant: &TenantId) -> [Ident; 3] {
     [RoleSuffix::A, RoleSuffix::B, RoleSuffix::Mig].map(|ending| Ident::role(tenant, ending))
 }

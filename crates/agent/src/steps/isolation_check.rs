@@ -21,7 +21,7 @@ pub(super) async fn audit(context: &Context<'_>) -> StepResult {
     Err(Error::retry("FINDING", format!("{}: {}{more}", first.rule, first.subject)))
 }
 
-/// Names the rules that were checked, and each that was not.
+/// Builds a proof that lists the checked rules, with one more line for each skipped rule.
 fn proof(context: &Context<'_>) -> Proof {
     let skipped = rules::not_checked(context.hosting);
     let up_to_f13 = Rule::ALL.into_iter().filter(|rule| *rule <= Rule::Object);

@@ -1,4 +1,4 @@
-//! The steps that an agent runs, and for each its lock, its timeout and where it runs.
+//! Lists the steps that an agent runs. Defines each step's lock and timeout, and which member of a group may run it.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use reeve_proto::v1::step_order::Input;
 
 use crate::hosting::Hosting;
 
-/// A step that this agent supports. An order's name is parsed into it once.
+/// A step that this agent supports. The step name in an order is parsed into this type once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StepKind {
     goal: Goal,
@@ -29,23 +29,24 @@ pub struct StepSpec {
     pub files: ChannelFiles,
 }
 
-/// What a step excludes while it runs.
+/// The lock that a step holds while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// The tenant's other steps, and its isolation checks.
+    /// Blocks the tenant's isolation checks, and other steps that need the tenant's lock.
     Tenant,
-    /// Only the steps of its own operation, so that a backup does not hold up a rotation.
+    /// Blocks only steps of the same operation, so that a backup does not delay a rotation.
     Operation,
-    /// The shadow database, which a drift check changes. The tenant is only read.
+    /// Locks the shadow database, which a drift check changes. A drift check only reads the tenant's database.
     Shadow,
 }
 
 /// What the order's time limit applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeout {
-    /// The whole step. The registry times it out too.
+    /// The limit applies to the whole step. The registry enforces this limit too.
     Total,
-    /// The time since its last progress. Heartbeats list the step, so only the agent times it out.
+    /// The limit applies to the time since the step last made progress. Only the agent enforces this limit, because
+    /// its heartbeats show the registry that the step is still running.
     NoProgress,
 }
 
@@ -60,18 +61,18 @@ pub enum RunsOn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChannelFiles {
     Unused,
-    /// Reads them, but not in its undo.
+    /// The step reads the files. The undo does not need them.
     Read,
-    /// Reads them in its undo too.
+    /// Both the step and its undo read the files.
     ReadBothWays,
-    /// Runs them in the tenant's database. The undo does not need them.
+    /// The step runs the files in the tenant's database. The undo does not need them.
     Run,
-    /// Runs them in the tenant's database, and reads them in its undo.
+    /// The step runs the files in the tenant's database. The undo reads them.
     RunAndReadInUndo,
 }
 
 impl StepKind {
-    /// Fails for a step of a later release, and for one that the registry runs itself.
+    /// Parses a step's name. Fails if the step belongs to a later release, or if the registry runs the step itself.
     pub fn parse(name: &str) -> Result<StepKind, Error> {
         let kind = StepKind::all().find(|kind| kind.name() == name);
         kind.ok_or_else(|| unsupported(name))
@@ -108,7 +109,8 @@ impl StepKind {
         self.spec
     }
 
-    /// Which member may run the step. On an external server only the acting agent does, which counts as the primary.
+    /// Which member may run the step. On an external server, only the acting agent runs steps, and that agent counts
+    /// as the primary.
     pub fn runs_on(self, hosting: &Hosting) -> RunsOn {
         hosting.own().map_or(RunsOn::Primary, |_| self.spec.runs_on)
     }
@@ -132,7 +134,7 @@ impl StepKind {
         !undo && matches!(self.spec.files, ChannelFiles::Run | ChannelFiles::RunAndReadInUndo)
     }
 
-    /// Whether a pushed channel must be fetched before it runs.
+    /// Whether the files of a pushed channel must be fetched before the step runs.
     pub fn needs_files(self, undo: bool) -> bool {
         match self.spec.files {
             ChannelFiles::Unused => false,
@@ -148,7 +150,8 @@ impl fmt::Display for StepKind {
     }
 }
 
-/// `None`: the registry runs it. There is no wildcard, so that a new step does not compile until it has a row.
+/// Returns `None` for a step that the registry runs itself. The `match` has no wildcard, so that a new step does not
+/// compile until it is listed here.
 fn spec_of(goal: Goal) -> Option<StepSpec> {
     use ChannelFiles::Read;
     use ChannelFiles::ReadBothWays;
@@ -198,13 +201,15 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
         Goal::PlanMove => (Operation, NoProgress, Primary, false, Unused),
-        // The tenant stays in use meanwhile, for days if the switch is manual, so its isolation checks must go on.
+        // The tenant stays in use during these steps, which can take days if the switch is manual. They do not take
+        // the tenant's lock, so that its isolation checks can continue.
         Goal::PublishChanges
         | Goal::UnpublishChanges
         | Goal::AdmitChanges
         | Goal::FollowChanges
         | Goal::ReceiveChanges => (Operation, NoProgress, Primary, true, Unused),
-        // It may take hours, in which rotations and isolation checks must go on.
+        // Maintenance may take hours. It does not take the tenant's lock, so that rotations and isolation checks can
+        // continue.
         Goal::Maintain => (Operation, NoProgress, Primary, false, Unused),
         Goal::FinishCopy => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Activate

@@ -32,7 +32,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
 }
 
-/// Ends the running statement, and drops the invalid indexes that it left. Any that are in use are named in a warning.
+/// Ends the running statement, and drops the invalid indexes that it left. If such an index is in use, a warning names
+/// it instead.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     let maintenance = maintenance(context)?;
     if maintenance.job.invalid_before.is_none() {
@@ -47,7 +48,7 @@ pub(super) async fn undo(context: &Context<'_>) -> StepResult {
 
 fn maintenance<'a>(context: &Context<'a>) -> Result<Maintenance<'a>, Error> {
     let Some(Input::Maintain(job)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     Ok(Maintenance {
         server: context.hosting.server(),
@@ -71,8 +72,8 @@ async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
     }))
 }
 
-/// Logs in as the migration role, and ends an earlier attempt's session. Holds the tenant's lock meanwhile, so that the
-/// isolation check does not report the role while it can briefly log in.
+/// Logs in as the migration role, and ends an earlier attempt's session. The role is briefly allowed to log in, which
+/// the isolation check would report. So this function holds the tenant's lock, which blocks that check.
 async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     let open = migrator::open_once(context.hosting.server(), &context.tenant.id);
     match context.tenant_lock {

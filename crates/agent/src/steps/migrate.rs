@@ -87,8 +87,9 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     Ok(progress.outcome(proof))
 }
 
-/// Applies the pending versions. Returns `None` if the database must be recreated: an earlier attempt was interrupted
-/// in a file that ran without a transaction, or left a version from which this one cannot continue.
+/// Applies the pending versions. Returns `None` if the database must be recreated. That is the case if an earlier
+/// attempt was interrupted in a file that ran without a transaction, or left the database at a version from which this
+/// attempt cannot continue.
 async fn apply_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -154,8 +155,8 @@ async fn apply_seeds(
     Ok(progress)
 }
 
-/// Applies seeds or repeatable files. They are written for the newest version, so at an earlier version a file that
-/// needs a later one is skipped.
+/// Applies seeds or repeatable files, which are written for the newest version. If the database is at an earlier
+/// version, skips each file that needs a later version.
 pub(super) async fn apply_unversioned(
     runner: &mut Runner<'_>,
     ledger: &Ledger,
@@ -199,7 +200,7 @@ pub(super) async fn runner<'a>(
     Ok(Runner::new(context.hosting.server(), session, tenant, &channel.setup, created))
 }
 
-/// The pushed channel, or else the agent's folder.
+/// Returns the channel that was pushed to the registry, if any. Otherwise reads the channel from the agent's folder.
 pub(crate) async fn channel(context: &Context<'_>) -> Result<Arc<Channel>, Error> {
     if let Some(pushed) = &context.pushed {
         return Ok(pushed.clone());

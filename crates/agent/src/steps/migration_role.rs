@@ -8,8 +8,8 @@ use tracing::warn;
 
 use crate::hosting::{Hosting, disable};
 
-/// Ends the session and disables the role, then returns the result of the work done in it. Also disables the tenant's
-/// read-only logins if that work has given them a way to change data.
+/// Ends the session, disables the role, and returns `result`, the outcome of the session's work. Also disables the
+/// tenant's read-only logins if that work has given them a way to change data.
 pub(super) async fn close<T>(
     hosting: &Hosting,
     tenant: &TenantId,

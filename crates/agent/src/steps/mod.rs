@@ -4,7 +4,7 @@
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
 //! drop_roles   ◄─ drop_database   ◄─ close_doors ◄─ a failure at any of them           (back), then prove_absence
 //! ```
-//! Each can be repeated after a crash. [`kind`] defines how the executor treats it.
+//! Every step can be repeated after a crash. [`kind`] defines how the executor treats each step.
 
 mod absence;
 mod adopt;
@@ -66,7 +66,7 @@ pub struct Context<'a> {
     pub pushed: Option<Arc<Channel>>,
     /// The roles, databases and extensions that may exist in addition to Reeve's own.
     pub allowed: &'a AllowedObjects,
-    /// How long the step may wait for others, such as standbys.
+    /// How long the step may wait for something else, such as the standbys.
     pub timeout: Duration,
     /// The active password has leaked, so the rotation does not wait for standbys to replay the new password.
     pub leaked: bool,
@@ -77,7 +77,7 @@ pub struct Context<'a> {
     pub attempt: Option<(&'a StepKey, u64)>,
     pub backups: Option<&'a backup::Services>,
     pub progress: &'a Progress,
-    /// For a step that runs without the tenant's lock, and needs it for a moment.
+    /// The tenant's lock. A step that runs without this lock can take it here for a moment.
     pub tenant_lock: Option<&'a tenant_lock::TenantLock>,
 }
 
@@ -153,7 +153,7 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
     }
 }
 
-/// Removes what a step left.
+/// Undoes a step's changes.
 pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
         Goal::CreateRoles => Box::pin(roles::drop(context)),
@@ -163,7 +163,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::FreezeWrites => Box::pin(relocate::unfreeze(context)),
         Goal::AdoptDatabase => Box::pin(adopt::undo(context)),
         Goal::RestoreServer => Box::pin(backup::undo(context)),
-        // The order of an undo carries the tenant's unchanged allowlist.
+        // When the registry orders this undo, it sends the allowlist that the tenant had before the change.
         Goal::ChangeDoors => Box::pin(hba::set(context)),
         Goal::PrepareLogin => Box::pin(rotate::undo_prepare(context)),
         Goal::ChangeSchema => Box::pin(change_schema::undo(context)),
@@ -172,7 +172,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::Maintain => Box::pin(maintain::undo(context)),
         Goal::PublishChanges => Box::pin(online::publish::undo(context)),
         Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // These need no undo of their own. Undoing `load_database` drops the copy and its login, and undoing
+        // These steps need no undo. Undoing `load_database` drops the copy and its login, and undoing
         // `create_database` drops a copy that was already swapped in.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))

@@ -10,7 +10,7 @@ use sqlx::{Connection, PgConnection, Row};
 
 use super::{Context, escape_probe, shared_probe};
 
-/// The SQLSTATEs of a rejection by an HBA rule, and for lack of privilege.
+/// The SQLSTATEs that mean "rejected by an HBA rule" and "insufficient privilege".
 const REFUSED: [&str; 2] = ["28000", "42501"];
 
 /// Verifies the tenant's isolation as a client would see it.
@@ -44,7 +44,7 @@ pub(super) async fn probe(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof))
 }
 
-/// Accepts only a rejection by an HBA rule or for lack of privilege.
+/// Succeeds only if the connection was rejected, either by an HBA rule or for lack of privilege.
 fn check_response(what: &str, response: HbaProbeResult) -> Result<String, Error> {
     match response {
         HbaProbeResult::Refused(code) => check_refusal(what, &code),
@@ -78,7 +78,8 @@ async fn login(context: &Context<'_>) -> Result<PgConnection, Error> {
     context.hosting.as_tenant(tenant, ending, &login.password).await
 }
 
-/// The positive control: the tenant's login works, over TLS, as itself, in its own database.
+/// The positive control. Verifies that the tenant's login connects over TLS, reaches its own database, and has no
+/// special role attributes.
 pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     let tenant = context.tenant;
     let mut session = login(context).await?;
@@ -93,9 +94,10 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
     let (database, ssl, version): (String, bool, Option<String>) =
         (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
     let is_privileged: bool = row.try_get(3)?;
-    // The result is read, so an error in closing does not matter.
+    // The result has already been read, so an error in closing does not matter.
     let _ = session.close().await;
-    // The client has verified TLS in any case. Behind a proxy, PostgreSQL does not see it.
+    // If TLS ends at a proxy, PostgreSQL reports the session as unencrypted. That is acceptable, because the client
+    // always verifies TLS itself.
     let lacks_tls = !ssl && context.hosting.server().sees_tls();
     if database != tenant.id.as_str() || lacks_tls || is_privileged {
         return Err(Error::permanent(
@@ -108,7 +110,8 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
 
 pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
     let server = context.hosting.server();
-    // On a shared server the probe really logs in, so skip the shadow database and any that is still being created.
+    // On a shared server, the probe really tries to log in to this database. So skip the shadow database there, and
+    // any database that is still being created.
     let found: Option<String> = sqlx::query_scalar(server.fill(
         "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \

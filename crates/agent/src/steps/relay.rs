@@ -1,7 +1,8 @@
 //! Passes a client's sessions to PostgreSQL, as one role in one database only.
 //!
 //! Over the Unix socket, PostgreSQL lets the agent's OS user log in as the superuser without a password. A client could
-//! use that by naming the superuser. So a client's startup message is never forwarded: the relay writes its own.
+//! exploit that by naming the superuser in its startup message. So the relay never forwards the client's startup
+//! message, and writes a new one instead.
 
 use std::io;
 use std::sync::Arc;
@@ -31,13 +32,13 @@ pub(super) struct Relay {
     server: Server,
     role: String,
     database: String,
-    /// Startup options. They come before the client's own, which can override them.
+    /// The relay's startup options. The client's options are appended, and so can override these.
     options: String,
     sessions: AtomicU32,
 }
 
 impl Relay {
-    /// Admits the tenant's migration role to its database.
+    /// A relay that connects only as the tenant's migration role, to the tenant's database.
     pub(super) fn for_migration(hosting: &Hosting, tenant: &TenantId, lock_timeout: Duration) -> Relay {
         let server = hosting.server().clone();
         let major = hosting.own().map_or(server.connector().major, |host| host.installation().data_version());
@@ -53,7 +54,7 @@ impl Relay {
         }
     }
 
-    /// Admits a side database's temporary login, which has the database's name.
+    /// A relay that connects only as a side database's temporary login. The login has the same name as the database.
     pub(super) fn for_side_database(server: &Server, name: &str) -> Relay {
         Relay {
             server: server.clone(),
@@ -79,7 +80,7 @@ impl Relay {
             let mut body = vec![0; length - 8];
             client.read_exact(&mut body).await?;
             match code {
-                // The tunnel is encrypted.
+                // Decline encryption, because the tunnel is already encrypted.
                 SSL_REQUEST | GSS_REQUEST => client.write_all(b"N").await?,
                 CANCEL_REQUEST => break packet(code, &body),
                 _ => match self.startup(code, &body) {
@@ -102,7 +103,8 @@ impl Relay {
         tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 
-    /// The startup message to send in place of the client's. `None` if it asks for another role, database or protocol.
+    /// Builds the startup message that replaces the client's. Returns `None` if the client asks for another role,
+    /// database or protocol.
     fn startup(&self, protocol: u32, body: &[u8]) -> Option<Vec<u8>> {
         let words: Vec<&str> = str::from_utf8(body).ok()?.strip_suffix("\0\0")?.split('\0').collect();
         let (pairs, []) = words.as_chunks::<2>() else {
@@ -127,7 +129,7 @@ impl Relay {
         Some(packet(protocol, sent.join("\0").as_bytes()))
     }
 
-    /// PostgreSQL's ErrorResponse.
+    /// Builds the PostgreSQL ErrorResponse message that refuses the client.
     fn refusal(&self) -> Vec<u8> {
         let fields = format!(
             "SFATAL\0VFATAL\0C28000\0Mreeve rollout exec admits only role {} to database {}; \

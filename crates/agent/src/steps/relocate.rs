@@ -1,8 +1,8 @@
 //! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
 //! `retire_database`.
 //!
-//! A server that the agent runs keeps serving reads. An external server cannot be made to refuse only writes, so there
-//! the tenant cannot connect at all.
+//! If the agent runs the server, the tenant can still read while its database is frozen. An external server cannot be
+//! made to refuse only writes, so there the tenant cannot connect at all.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Whether the tenant has a `SECURITY DEFINER` function, which is a login's only way to create an object.
 const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve') AND prorettype <> 'event_trigger'::regtype)";
-/// Functions that change large objects. Drivers call them through the fast path, so only a privilege can stop them.
+/// Functions that change large objects. Drivers call them through PostgreSQL's fast-path interface, so the only way to
+/// block those calls is to revoke `EXECUTE`.
 const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
     lo_truncate64(integer, bigint), lo_unlink(oid)";
 
@@ -37,11 +38,12 @@ const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer,
 const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_tablespace", "pg_global")];
 
-/// Counts the sessions of the logins `$1` that began before `$2`, and ends the idle ones, or all of them if `$3`.
+/// Counts the sessions that belong to the logins `$1` and began before `$2`. Ends those that are idle. If `$3` is
+/// true, ends the busy sessions too.
 const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE usename::text = ANY ($1) AND backend_start < $2::timestamptz";
-/// Like `END_EARLIER`, but for the transactions of all roles of the tenant `$1` in its database.
-/// It ends them only if `$3`.
+/// Counts the transactions that began before `$2` in the database of tenant `$1`, under any of the tenant's roles. If
+/// `$3` is true, ends their sessions.
 const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
 
@@ -70,18 +72,19 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
         ));
     }
     hosting.server().execute_ending_blockers(tenant.as_str(), &guards).await?;
-    // An earlier session may be creating a table.
+    // A session that began before the freeze may still be creating a table.
     end_earlier_sessions(hosting, tenant).await?;
 
-    // The set of tables is final now, so add triggers.
-    // Unlike a read-only default, `BEGIN READ WRITE` cannot override them.
+    // The set of tables is final now, so add the triggers that refuse writes. `BEGIN READ WRITE` can override a
+    // read-only default, but not these triggers.
     hosting.server().execute_ending_blockers(tenant.as_str(), &[freeze::refuse_writes()]).await?;
     Ok(Outcome::Done(Proof::of("PostgreSQL refuses the tenant's writes, and serves its reads")))
 }
 
 /// Fails if a sequence has changed or a relation was created since the freeze, because the dump may lack that change.
 ///
-/// From here on, the source refuses to advance sequences, so the target never repeats one of its values.
+/// From this step on, the source refuses to advance sequences. So the target never repeats a value that the source has
+/// handed out.
 ///
 /// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. A
 /// login could run it through a `SECURITY DEFINER` function. So if the tenant has such a function, its logins cannot
@@ -138,7 +141,8 @@ pub(super) async fn unfreeze(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of("PostgreSQL accepts the tenant's writes again")))
 }
 
-/// Sets or resets the read-only defaults. It ends earlier sessions, since each keeps the defaults that it began with.
+/// Sets or resets the read-only defaults. Also ends the existing sessions, because a session keeps the defaults that
+/// it began with.
 async fn set_read_only(hosting: &Hosting, tenant: &TenantId, is_on: bool) -> Result<(), Error> {
     let comment = if is_on { literal(FROZEN) } else { "NULL".to_owned() };
     let mut statements = Vec::new();
@@ -182,7 +186,7 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     let kept = SideDatabase::new(hosting.server(), tenant, &order.keep_as)?;
     if provision::exists(hosting.server(), tenant).await? {
@@ -214,11 +218,12 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of(format!("the former database is kept as {}", kept.name()))))
 }
 
-/// Gives what `roles` own in a kept database to the owner of the databases, and revokes their privileges.
+/// In a kept database, reassigns all objects of `roles` to the role that owns the tenants' databases. Also revokes the
+/// privileges of `roles`.
 async fn disown(server: &Server, database: &str, roles: &[String]) -> Result<(), Error> {
     let owner = quoted(server.owner_role());
     let mut statements: Vec<Statement> = Vec::new();
-    // Only a superuser may give a function to a role that could not have created it.
+    // Unless a superuser reassigns a function, the new owner needs `CREATE` on the function's schema.
     if !server.capabilities().has(Capability::ActAsAnyRole) {
         let schemas: Vec<String> =
             sqlx::query_scalar(OWNED_SCHEMAS).fetch_all(&mut server.control(database).await?).await?;

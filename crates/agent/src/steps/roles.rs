@@ -17,7 +17,8 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let login = context.login()?;
     let verifier = verifier(&login.password);
     if !tenant_roles::existing(hosting.server(), &tenant.id).await?.is_empty() {
-        // Drop roles left by an earlier credential or tenant. Nothing depends on them before there is a database.
+        // These roles were created for an earlier credential or tenant, so drop them. Nothing depends on them,
+        // because the database does not exist yet.
         drop(context).await?;
     }
     hosting.desired_logins().allow(&tenant.id, login.slot.ending(), &verifier)?;
@@ -37,8 +38,8 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     })
 }
 
-/// Creates the roles of a tenant again if an external server has lost them, so that the tenant can be restored, moved
-/// back or deleted like one that has lost only its database.
+/// Recreates a tenant's roles if an external server has lost them. The tenant can then be restored, moved back or
+/// deleted as if only its database had been lost.
 pub(crate) async fn recreate_if_lost(
     goal: Goal,
     undo: bool,

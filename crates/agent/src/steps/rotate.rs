@@ -1,7 +1,7 @@
 //! Rotates credentials: sets the next password on the inactive login, then retires the previous login.
 //!
-//! A session can lock its own role's catalog row indefinitely, so blocking sessions are terminated. Of the active
-//! login's sessions, only those that are altering a role are terminated.
+//! A session can lock its own role's catalog row indefinitely, which blocks `ALTER ROLE`. So the agent terminates the
+//! role's sessions. For the active login, it terminates only the sessions that are altering a role.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::{Context, standbys};
 use crate::credentials::Login;
 use crate::hosting::{BLOCKED, Hosting};
 
-/// Attempts to alter a role. Each waits at most 1.5 s for the lock.
+/// The maximum number of attempts to alter a role. Each attempt waits at most 1.5 s for the lock.
 const TRIES_MAX: u32 = 12;
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// "tuple concurrently updated": the session that held the row has changed it.
@@ -37,7 +37,7 @@ const END_ALL: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WH
 const END_ALTERING: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a WHERE a.usename = $1 AND a.pid IN ( \
     SELECT l.pid FROM pg_locks l WHERE l.relation = 'pg_authid'::regclass AND l.mode = 'RowExclusiveLock')";
 
-/// Sets the next password on the inactive login, verifies it, and waits for the standbys to replay that.
+/// Sets the next password on the inactive login, verifies it, and waits for the standbys to replay the change.
 pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     let (hosting, tenant, next) = (context.hosting, context.tenant, context.login()?);
     if next.slot == tenant.active_slot {
@@ -59,7 +59,8 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
     if !context.leaked {
         large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
     }
-    // A standby that lacks the next password does less harm than a leaked password that stays valid.
+    // After a leak, do not wait for standbys. A standby that lacks the next password does less harm than a leaked
+    // password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
     let standby_lines = match hosting {
         Hosting::Own(host) => standbys::wait_for_replay(host, timeout, None).await?,
@@ -87,7 +88,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
             tenant.connection_limit
         ),
     ];
-    // Disable it first: its password may have leaked and never been retired.
+    // Disable the login first, because its old password may have leaked and may still be valid.
     disable(hosting, role).await?;
     hosting.desired_logins().allow(&tenant.id, next.slot.ending(), &verifier)?;
     failpoint::at("prepare_login", false, Failpoint::WrittenDown).await;
@@ -105,7 +106,7 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     };
     let (who, database): (String, String) =
         sqlx::query_as("SELECT session_user::text, current_database()::text").fetch_one(&mut tried).await?;
-    // The result is read, so an error in closing does not matter.
+    // The result has already been read, so an error in closing does not matter.
     let _ = tried.close().await;
     if who != role.as_str() || database != tenant.id.as_str() {
         return Err(Error::permanent("LOGIN", "the login reached the wrong role or database"));
@@ -113,7 +114,8 @@ async fn set(context: &Context<'_>, role: &Ident, next: &Login) -> Result<Proof,
     Ok(Proof::of(format!("login {who}: password set, verified over TLS")))
 }
 
-/// Disables the inactive login, terminates its sessions on this server, and waits for the standbys to replay that.
+/// Disables the inactive login, terminates its sessions on this server, and waits for the standbys to replay the
+/// change.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     close(context, Some(context.timeout)).await
 }
@@ -142,11 +144,11 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     prove_one_is_left(hosting, tenant).await?;
     large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
     let mut proof = Proof::of(format!(
-        "login {}: disabled, {ended} sessions terminated; {} is the only one",
+        "login {}: disabled, {ended} sessions terminated; {} is the only one that is enabled",
         role.as_str(),
         Ident::role(&tenant.id, tenant.active_slot.ending()).as_str()
     ));
-    // An unpublished password cannot have opened a session on a standby.
+    // An undo passes no timeout. Its password was never published, so the login can have no session on a standby.
     let former = timeout.map(|_| &role);
     let standby_lines = match hosting {
         Hosting::Own(host) => standbys::wait_for_replay(host, timeout, former).await?,
@@ -172,8 +174,8 @@ pub(crate) async fn disable(hosting: &Hosting, role: &Ident) -> Result<u64, Erro
 
 /// Verifies the active login's password, and resets it if one of the tenant's sessions has changed it.
 ///
-/// It succeeds even if the password keeps changing. That locks out only the tenant itself, whereas a failure here would
-/// leave the former login enabled.
+/// Succeeds even if a session keeps changing the password. Such a session locks out only its own tenant, whereas a
+/// failure here would leave the former login enabled.
 async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login) -> Result<(), Error> {
     let ending = in_use.slot.ending();
     let role = Ident::role(&tenant.id, ending);
@@ -189,7 +191,8 @@ async fn ensure_password(hosting: &Hosting, tenant: &TenantSpec, in_use: &Login)
     Ok(())
 }
 
-/// Logs in, and returns whether the role has the verifier that the agent set. Hitting the connection limit is no error.
+/// Logs in, and returns whether the role has the verifier that the agent set. Hitting the connection limit does not
+/// count as an error.
 async fn check_password(hosting: &Hosting, tenant: &TenantSpec, login: &Login) -> Result<bool, Error> {
     let ending = login.slot.ending();
     let refused = match hosting.as_tenant(&tenant.id, ending, &login.password).await {
@@ -215,7 +218,8 @@ async fn check_password(hosting: &Hosting, tenant: &TenantSpec, login: &Login) -
     }
 }
 
-/// Whether the role can log in and has the verifier that the agent set. `None`: the account cannot read verifiers.
+/// Whether the role can log in and has the verifier that the agent set. Returns `None` if the agent's account cannot
+/// read verifiers.
 async fn has_saved_verifier(hosting: &Hosting, role: &Ident) -> Result<Option<bool>, Error> {
     if !hosting.server().capabilities().has(Capability::ReadVerifiers) {
         return Ok(None);
@@ -264,8 +268,10 @@ async fn can_log_in(hosting: &Hosting, role: &Ident) -> Result<bool, Error> {
     can.ok_or_else(|| Error::permanent("ROLES", format!("role {} does not exist", role.as_str())))
 }
 
-/// Alters the role. While that is blocked, runs the query `in_the_way` to terminate the blocking sessions; new ones
-/// queue behind the `ALTER ROLE` for the row's lock. Returns how many sessions were terminated.
+/// Alters the role, and returns how many sessions were terminated.
+///
+/// While `ALTER ROLE` waits for the lock on the role's row, the query `in_the_way` terminates the blocking sessions. A
+/// new session cannot take the lock first, because it queues after the waiting `ALTER ROLE`.
 async fn alter(
     hosting: &Hosting,
     role: &Ident,

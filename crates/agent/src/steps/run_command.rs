@@ -1,7 +1,8 @@
 //! The step `run_command`: lends the migration role to a command that runs on the client's machine.
 //!
-//! The command's sessions come through the client's connection to the agent, so PostgreSQL gets no new HBA rule, and
-//! the password goes nowhere else. The version is recorded last, when the grants and the isolation check have passed.
+//! The command's sessions are tunnelled through the client's connection to the agent, so PostgreSQL needs no new HBA
+//! rule. The role's password is sent only over that connection. The new version is recorded last, after the grants
+//! have been verified and the isolation check has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ const STATUS_CHARS_MAX: usize = 200;
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::RunCommand(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(Error::permanent("BAD_ORDER", "it lacks the step's input"));
+        return Err(Error::permanent("BAD_ORDER", "the order lacks the step's input"));
     };
     let channel = channel(context).await?;
     let target = order.target_version as usize;
@@ -47,7 +48,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
     }
     create_extensions(context, &order.extensions).await?;
-    // The target version's template, a dump of its schema, shows which extensions the command needs.
+    // The template is a dump of the target version's schema, so it shows which extensions the command needs.
     let template = Vec::from_iter(channel.templates.as_ref().and_then(|templates| templates.at(target)));
     extensions::prepare(
         context.hosting.server(),
@@ -104,14 +105,14 @@ async fn migrate(
     grant(context, channel).await?;
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
     privileges::verify(hosting.server(), tenant, &login, &channel.setup).await?;
-    // Running the command again would not change a finding.
+    // Make a finding a permanent error, because running the command again would not fix it.
     let checked = isolation_check::audit(context).await.map_err(|error| match error.code() {
         "FINDING" => error.for_good(),
         _ => error,
     });
     let (Outcome::Done(isolation) | Outcome::AlreadyTrue(isolation)) = checked?;
     let mut lines = vec![
-        format!("the command of {} succeeded, in {sessions} sessions of the migration role", order.client),
+        format!("the command of {} succeeded, using {sessions} sessions of the migration role", order.client),
         "the login is disabled, and the grants are refreshed".to_owned(),
     ];
     lines.extend(isolation.lines);
@@ -129,7 +130,7 @@ async fn migrate(
     Ok(Proof { lines, ..Proof::default() })
 }
 
-/// Relays the command's sessions until it ends. Returns how many it had.
+/// Relays the command's sessions until the command ends. Returns the number of sessions that it opened.
 async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunnel) -> Result<u32, Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let lock_timeout = order.lock_timeout.as_ref().and_then(length).unwrap_or_default();
@@ -163,7 +164,7 @@ async fn lend_login(context: &Context<'_>, order: &RunCommand, tunnel: &mut Tunn
         _ if !status.is_empty() => {
             let status = String::from_utf8_lossy(&status);
             let shown: String = status.chars().filter(|c| !c.is_control()).take(STATUS_CHARS_MAX).collect();
-            format!("the command failed ({shown}); what it had committed stays")
+            format!("the command failed ({shown}); its committed changes remain")
         }
         0 => "the command succeeded, but never connected to this database; make it use DATABASE_URL, or PGHOST, \
               PGPORT, PGUSER, PGPASSWORD and PGDATABASE"

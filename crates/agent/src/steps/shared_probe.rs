@@ -1,7 +1,7 @@
 //! The step `probe` on a shared server, where privileges alone keep a tenant out of other databases.
 //!
-//! PostgreSQL checks the privilege only after the password, so each attempt is a real login. The probe connects only to
-//! databases that Reeve manages.
+//! PostgreSQL checks the `CONNECT` privilege only after it has accepted the password, so each attempt must be a real
+//! login. The probe connects only to databases that Reeve manages.
 
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;
@@ -39,11 +39,12 @@ pub(super) async fn run(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof))
 }
 
-/// The positive control. A blocked tenant passes too: PostgreSQL refuses it only after it has accepted the password.
+/// The positive control: verifies that the tenant's password works. A blocked tenant passes too, because PostgreSQL
+/// accepts the password before it refuses the connection.
 async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     match probe::check_login(context).await {
         Err(error) if error.code() == BLOCKED => {
-            Ok("the tenant's password is accepted, and its database is closed to it".to_owned())
+            Ok("the tenant's password is accepted, but the tenant is blocked from its database".to_owned())
         }
         other => other,
     }

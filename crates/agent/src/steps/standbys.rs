@@ -3,8 +3,8 @@
 //! ```text
 //! commit ─► read the WAL's end ─► each streaming standby has replayed up to there, or is named in the result
 //! ```
-//! It does not cover cascading standbys, which the primary cannot see. Nor does it end open sessions on a standby: on a
-//! member of the group, that member's own agent terminates them.
+//! The wait does not cover cascading standbys, because the primary cannot see them. This module also ends no sessions
+//! on standbys. If a standby is a member of the group, its own agent terminates the sessions there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 /// The pause between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for a member. One that takes longer is dead, remote or being cloned, and replays the change later.
+/// How long to wait for a member of the group. A member that takes longer is down, far away or being cloned, and will
+/// replay the change later.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// For each streaming standby: its name, a label with its address, whether it has replayed up to `$1`, and whether it
@@ -47,8 +48,10 @@ struct Standby {
 }
 
 /// Waits until every streaming standby has replayed all commits so far, and returns lines for the step's proof. Without
-/// a `timeout` it checks only once. Intentionally delayed and disconnected standbys are named but not waited for. A
-/// member of the group is waited for only for a few seconds.
+/// a `timeout`, checks only once.
+///
+/// It does not wait for standbys that are disconnected or intentionally delayed, but the lines name them. For a member
+/// of the group, it waits at most `MEMBER_TIMEOUT`.
 ///
 /// `former`: a disabled login that may still have sessions on a standby.
 pub(super) async fn wait_for_replay(
@@ -59,7 +62,7 @@ pub(super) async fn wait_for_replay(
     let late = &host.settings().standbys.late;
     let until = Instant::now() + timeout.unwrap_or_default();
     let members_until = until.min(Instant::now() + MEMBER_TIMEOUT);
-    // The flushed position covers every finished commit, and a standby cannot have more.
+    // Use the flushed WAL position. It covers every finished commit, and a standby receives only flushed WAL.
     let committed: String =
         sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text").fetch_one(host.server()).await?;
     let mut seen = BTreeSet::new();
@@ -95,8 +98,8 @@ async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> 
     Ok(rows.into_iter().map(standby).collect())
 }
 
-/// Lists the standbys that have the change, and those that were not waited for. `seen` has all that streamed at any
-/// time during the wait.
+/// Lists the standbys that have replayed the change, and the standbys that the step did not wait for. `seen` holds the
+/// label of every standby that streamed at any time during the wait.
 async fn describe_standbys(
     host: &Host,
     all: &[Standby],

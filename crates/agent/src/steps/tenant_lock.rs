@@ -1,4 +1,5 @@
-//! The lock that orders one tenant's steps, and shows the isolation check when the tenant was last changed.
+//! The lock that serializes one tenant's steps. It also records when the tenant was last changed, which the isolation
+//! check needs to know.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,7 +11,7 @@ pub struct TenantLock {
     pub(crate) mutex: tokio::sync::Mutex<()>,
     /// When a step last ended.
     pub(crate) ended: Mutex<Instant>,
-    /// The lock's holder only reads, so no change is half done.
+    /// True while the lock's holder only reads. The tenant then has no change in progress.
     read_only: AtomicBool,
 }
 

@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 /// How long to wait for a store to return a key before falling back to the store's copy.
 const FIRST_STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The store of a backup, and its copy. Also checks the backup's ids, which become paths.
+/// Fetches the credentials for a backup's store and for that store's copy, if any. Also validates the tenant id and
+/// the backup id, because they are used in paths.
 pub(crate) async fn stores_of(
     api: &Api,
     backup: &BackupRef,
@@ -26,7 +27,7 @@ pub(crate) async fn stores_of(
     named_store(api, &backup.store).await
 }
 
-/// A store that an open step of this agent names, and its copy.
+/// Fetches the credentials for a store and for its copy, if any. An unfinished step of this agent must use the store.
 pub(crate) async fn named_store(
     api: &Api,
     name: &str,
@@ -37,7 +38,8 @@ pub(crate) async fn named_store(
     Ok((response.store.unwrap_or_default(), response.copy))
 }
 
-/// Opens a committed backup for reading. Whatever its store cannot return is read from the store's copy.
+/// Opens a committed backup for reading. If its store cannot return an object, that object is read from the store's
+/// copy.
 pub(crate) async fn existing(api: &Api, backup: &BackupRef) -> Result<Repository, Error> {
     let (first, copy) = stores_of(api, backup).await?;
     let unlocked = |access: v1::StoreAccess| {
@@ -89,7 +91,7 @@ async fn in_time(
     opened.map_err(|_| StoreError::new(Reason::Stalled, "the store does not answer"))?
 }
 
-/// Unlocks the tenant's key in a store, or creates it for the tenant's first backup there.
+/// Decrypts the tenant's key in a store. Creates the key if this is the tenant's first backup in that store.
 async fn unlock_or_create(
     api: &Api,
     access: &v1::StoreAccess,
@@ -126,7 +128,7 @@ pub(super) async fn unlock(
     tenant: &str,
     wrapped: Vec<u8>,
 ) -> Result<Repository, StoreError> {
-    // To the registry, an empty key would mean "make a new one".
+    // Never send an empty key, because the registry would take it as a request to create a new key.
     if wrapped.is_empty() {
         return Err(unusable_key(tenant));
     }
@@ -149,7 +151,7 @@ async fn key(api: &Api, tenant: &str, wrapped_key: Vec<u8>) -> Result<v1::GetBac
 
 fn unusable_key(tenant: &str) -> StoreError {
     let why = format!(
-        "tenants/{tenant}/key in the store cannot be decrypted: it was changed, is another tenant's, or is under \
+        "tenants/{tenant}/key in the store cannot be decrypted: it was changed, belongs to another tenant, or needs \
          another root key. Restore the file from a copy, or move it away so that later backups get a new key"
     );
     StoreError::new(Reason::NoKey, why)

@@ -3,7 +3,7 @@
 //! ```text
 //! check-ID-MEMBER/             Reeve's test objects, deleted at once
 //! instances/check-ID-MEMBER/   pgBackRest's test repository, kept until every member has looked for it
-//! check-ID/MEMBER              this member's marker, kept equally long
+//! check-ID/MEMBER              this member's marker, kept as long as the test repository
 //! ```
 
 use std::time::Duration;
@@ -18,7 +18,8 @@ use rustix::fs::Access;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// Well below the registry's own timeout, so that a store that hangs is reported as failed.
+/// The time limit for the test. It is well below the registry's timeout, so that the agent can still report a hanging
+/// store as failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -49,7 +50,7 @@ impl Check {
             store.delete(&self.marker()).await
         };
         if let Ok(Err(error)) = timeout(TIMEOUT, deleting).await {
-            warn!(%error, "cannot delete what the test of a store wrote");
+            warn!(%error, "cannot delete the test objects from a store");
         }
         if let Some(folder) = store.folder() {
             // This fails until the last member's marker is gone.
@@ -70,7 +71,7 @@ impl Check {
         }
         store.put_text(&self.marker(), "").await.map_err(why)?;
         let seen = store.list_below(&self.markers()).await.map_err(why)?;
-        // Ignore names that are not members': a file server may add files of its own.
+        // Ignore files whose names are not valid member names, because a file server may add files of its own.
         let seen = seen.into_iter().filter(|name| reeve_domain::values::Name::parse(name).is_ok());
         report.seen = seen.collect();
         for other in &report.seen {

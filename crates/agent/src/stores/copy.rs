@@ -1,4 +1,5 @@
-//! On a primary: copies tenants' backups and WAL archives to their stores' copies, in rounds.
+//! Copies backups and WAL archives from each store to a second store, called its copy. This runs on the primary, in
+//! rounds.
 //!
 //! Backups and archives are copied in separate rounds, so that a large backup does not hold up WAL.
 
@@ -18,9 +19,9 @@ use tracing::warn;
 use super::access;
 use crate::hosting::Hosting;
 
-/// A round starts no further backup after this long, so that its progress is reported.
+/// After this long, a round does not start copying another backup. Progress is reported only when a round ends.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// The interval between requests for orders. To answer one, the registry reads the group's entire catalog.
+/// The interval between requests for orders. For each request, the registry reads the group's entire catalog.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 /// The interval between rounds while there is nothing new.
 const IDLE_EVERY: Duration = Duration::from_secs(300);
@@ -36,11 +37,11 @@ pub(super) struct Copier {
     asked: Option<Instant>,
 }
 
-/// At most one round runs at a time.
+/// Schedules the rounds of one kind, either backups or archives. At most one of these rounds runs at a time.
 struct Rounds {
     running: JoinSet<Round>,
     retry: Backoff,
-    /// The state that triggered the last round, and when that began. `None` if the round left work undone.
+    /// The state that triggered the last round, and when that round began. `None` if the round left work unfinished.
     settled: Option<(String, Instant)>,
 }
 
@@ -142,7 +143,7 @@ async fn copy_backups(api: Api, orders: Vec<StoreCopyOrder>) -> Round {
     round
 }
 
-/// One backup that fails does not stop the others.
+/// Copies the backups of one order. If a backup cannot be copied, continues with the next.
 async fn copy_backups_of(
     api: &Api,
     order: &StoreCopyOrder,
@@ -182,7 +183,8 @@ async fn copy_backup(
     let Some(wrapped) = read_key(&original, tenant).await? else {
         return Err(missing_key(&original, tenant, id).await);
     };
-    // Decrypt the key first, so that a damaged one is never copied. A key that the copy already has is kept.
+    // Decrypt the key first, so that a damaged key is never copied. If the second store already has a key for the
+    // tenant, that key is kept.
     let from = access::unlock(api, original, tenant, wrapped.clone()).await?;
     let wrapped = create_key(copy, tenant, &wrapped).await?;
     let to = access::unlock(api, copy.clone(), tenant, wrapped).await?;

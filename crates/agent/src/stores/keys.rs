@@ -1,4 +1,4 @@
-//! Writes the current key ring to a store, and re-encrypts each tenant's backup key in that store under the ring.
+//! Writes the current key ring to a store, and uses the ring to re-encrypt each tenant's backup key in that store.
 //!
 //! The registry does the encryption, so the agent sees no key. Every object is replaced in one write and does not
 //! depend on the others, so the work can safely be interrupted at any point.
@@ -37,7 +37,7 @@ pub(super) async fn run(api: Api) {
                         );
                         pause = PAUSE;
                     }
-                    // If this report is lost, the order comes again and finds nothing left to do.
+                    // If this report is lost, the registry sends the order again. Repeating an order is harmless.
                     let _ = api.keys().sync_store_keys(report).await;
                 }
             }
@@ -111,7 +111,8 @@ async fn update(
     Ok(())
 }
 
-/// A damaged object is returned as an empty one, which the registry cannot decrypt either.
+/// Reads a tenant's encrypted key. A damaged key is returned as empty, so that the registry treats it like any other
+/// key that it cannot decrypt.
 async fn read(store: &Store, tenant: &str) -> Result<Option<TenantKeyObject>, StoreError> {
     let wrapped_key = match read_key(store, tenant).await {
         Err(error) if error.reason == Reason::NoKey => Some(Vec::new()),

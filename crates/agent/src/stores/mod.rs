@@ -24,7 +24,8 @@ use crate::hosting::Hosting;
 const SYNC_EVERY: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The checks that the registry lists. Dropping a sender makes its check remove what it wrote.
+/// The store checks that the registry currently lists. When a check's sender in `open` is dropped, the check deletes
+/// its test objects.
 #[derive(Default)]
 struct Checks {
     open: BTreeMap<String, oneshot::Sender<()>>,

@@ -15,8 +15,8 @@ use tracing::{debug, info, warn};
 use super::LatestOrders;
 use crate::executor::StepExecutor;
 
-/// How often the triggers that block growth beyond a quota are installed again. A migration may have added tables, or
-/// dropped or disabled a trigger.
+/// How often to reinstall the triggers that stop a database from growing beyond its quota. This is needed because a
+/// migration may have added tables, or may have dropped or disabled a trigger.
 const BLOCK_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const DROP_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +28,8 @@ pub(super) async fn run(
 ) {
     let hosting = executor.hosting.clone();
     let mut blocked: BTreeMap<TenantId, Instant> = BTreeMap::new();
-    // When to check each database for triggers left from a lifted block. `None`: it has none.
+    // A quota's triggers stay in a database after the block is lifted. This map holds the time at which to look for
+    // them in each database, or `None` if they are known to be gone.
     let mut leftovers: BTreeMap<TenantId, Option<Instant>> = BTreeMap::new();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
@@ -68,7 +69,7 @@ pub(super) async fn run(
             }
         }
 
-        // Clean up one database in each round, so that this does not delay applying limits.
+        // Drop leftover triggers in only one database per round, so that the cleanup does not delay new limits.
         let is_due = |id: &TenantId, at: Option<Instant>| {
             let is_allowed = sample.report.databases.get(id).is_some_and(|load| !load.growth_blocked);
             is_allowed

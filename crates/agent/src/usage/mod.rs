@@ -38,17 +38,18 @@ use crate::executor::StepExecutor;
 use crate::hosting::Hosting;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
-/// The sync interval, and so the longest that an operator's query about sessions waits to reach the agent.
+/// How often the agent syncs with the registry. An operator's query about sessions waits at most this long to reach
+/// the agent.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the registry last sent.
+/// The settings that the registry last sent.
 #[derive(Debug, Default, PartialEq)]
 struct Orders {
     store_folders: HashMap<String, String>,
-    /// A connection limit and a quota.
+    /// Each tenant's connection limit and quota.
     limits: BTreeMap<TenantId, (u32, Option<Quota>)>,
-    /// 0: slow statements are not logged.
+    /// The threshold above which a statement is logged as slow. 0 turns that log off.
     slow_statement_ms: u32,
 }
 
@@ -66,7 +67,7 @@ pub fn start(
     let tasks = hosting.tasks().clone();
     let (publish_sample, samples) = watch::channel(Arc::default());
     let (publish_orders, orders) = watch::channel(None);
-    // Without a measurement, the registry shows an external server's disks as not checked.
+    // The agent does not measure an external server's disks. The registry shows them as not checked.
     let data_dir = hosting.own().map(|host| host.settings().data_dir.clone());
     let disks = data_dir.map(|data_dir| Disks::new(data_dir, min_free_disk_mb));
     tasks.spawn("usage sampler", sample(hosting.clone(), disks, orders.clone(), publish_sample));
@@ -107,7 +108,8 @@ async fn sample(
         }
         let mut sample = match timeout(QUERY_TIMEOUT, sampler.sample(hosting.server())).await {
             Ok(Ok(sample)) => sample,
-            // The health check reports that PostgreSQL is down. Still publish the disks, which matter most then.
+            // If PostgreSQL is down, the health check reports it. Still publish the disk measurements, because they
+            // matter most during an outage.
             failed => {
                 debug!(error = ?failed.map(Result::err), "cannot measure the load");
                 Sample::default()

@@ -1,7 +1,7 @@
-//! Limits the WAL that moves' slots hold, and removes what abandoned moves have left.
+//! Limits how much WAL the replication slot of a move retains, and cleans up after abandoned moves.
 //!
-//! Steps cannot do this, because no step runs on the source while the target loads, or after a registry restore or a
-//! failover.
+//! This work cannot be part of a step, because the source is not always running a step. It runs no step while the
+//! target loads the copy, nor after a registry restore or a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,10 +28,10 @@ const LIMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A slot that retains less than this is not worth dropping to free space.
 const RETAINED_BYTES_MIN: u64 = 64 << 20;
 
-/// The moves away from this group that have not ended.
+/// The unfinished moves whose source is this group.
 #[derive(Clone, Debug)]
 pub(super) struct OpenMoves {
-    /// When the agent asked. A move that has begun since may be missing.
+    /// When the agent requested this list. A move that began later may be missing.
     asked: Instant,
     names: BTreeSet<String>,
 }
@@ -48,7 +48,7 @@ impl OpenMoves {
     }
 }
 
-/// Checks the slots after each sample. It needs no registry.
+/// Checks the slots after each sample. This works even while the registry is unreachable.
 pub(super) async fn limit(hosting: Hosting, mut samples: watch::Receiver<Arc<Sample>>) {
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
@@ -58,7 +58,7 @@ pub(super) async fn limit(hosting: Hosting, mut samples: watch::Receiver<Arc<Sam
         let disk = sample.report.disks.iter().find(|disk| disk.purpose == Purpose::Wal);
         match timeout(LIMIT_TIMEOUT, limit_slots(hosting.server(), disk)).await {
             Ok(Ok(())) => {}
-            // The health check reports that PostgreSQL is down.
+            // Log only at debug level. If PostgreSQL is down, the health check reports it.
             failed => debug!(error = ?failed.map(Result::err), "cannot list the slots of moves"),
         }
     }
@@ -71,21 +71,21 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
             continue;
         };
         match slot::give_up(server, &slot).await {
-            Ok(()) => warn!(slot = slot.name, why, "dropped the slot of a move, which cannot go on"),
+            Ok(()) => warn!(slot = slot.name, why, "dropped the slot of a move; the move cannot go on"),
             Err(error) => warn!(slot = slot.name, why, %error, "cannot drop the slot of a move"),
         }
     }
     Ok(())
 }
 
-/// Stops the move's publication if a table has lost its key, because PostgreSQL refuses updates to such a published
-/// table. The step `follow_changes` may not notice for hours.
+/// Stops the move's publication if a table has lost its key. PostgreSQL refuses updates to a published table without a
+/// replica identity, and the step `follow_changes` may not notice the problem for hours.
 async fn keep_writable(server: &Server, slot: &Slot) {
     let (Ok(tenant), true) = (TenantId::parse(&slot.database), source::is_name(&slot.name)) else {
         return;
     };
     match publication::stop_if_unfit(&Source::of_tenant(server, &tenant, &slot.name)).await {
-        Ok(true) => warn!(%tenant, "a table has lost its key during a move, which cannot go on"),
+        Ok(true) => warn!(%tenant, "a table has lost its key during a move; the move cannot go on"),
         Ok(false) => {}
         Err(error) => debug!(%tenant, %error, "cannot check the publication of a move"),
     }
@@ -97,7 +97,7 @@ fn reason_to_drop(slot: &Slot, disk: Option<&Disk>) -> Option<&'static str> {
     if slot.is_on_standby {
         Some("this member is a standby")
     } else if slot.limit_bytes.is_some_and(|limit| slot.retained_bytes > limit) {
-        Some("it holds more WAL than max_slot_wal_keep_size, or than 4 GB where that is not set")
+        Some("the slot holds more WAL than max_slot_wal_keep_size (4 GB if that is not set)")
     } else if slot.retained_bytes > RETAINED_BYTES_MIN && disk.is_some_and(is_tight) {
         Some("the WAL disk is running low")
     } else {
@@ -111,7 +111,7 @@ pub(super) async fn sweep(hosting: Hosting, data_dir: PathBuf, open: watch::Rece
     loop {
         sleep(SWEEP_EVERY).await;
         if let Err(error) = sweeper.round().await {
-            debug!(%error, "cannot look for what moves have left");
+            debug!(%error, "cannot look for the leftovers of moves");
         }
     }
 }
@@ -144,7 +144,8 @@ impl Sweeper {
             return Ok(());
         }
 
-        // Wait for a list that was requested after now. It includes every open move whose objects were found above.
+        // Wait for a list of open moves that the agent requests after this moment. An older list could lack a new
+        // move whose objects were found above.
         let found = Instant::now();
         let is_later = |open: &Option<OpenMoves>| open.as_ref().is_some_and(|open| open.asked > found);
         let answer = self.open.wait_for(is_later).await.map(|open| open.clone());
@@ -182,10 +183,10 @@ impl Sweeper {
 
 fn note(what: &str, name: &str, removed: Result<(), Error>) {
     match removed {
-        Ok(()) => info!(what, name, "removed what a move has left"),
+        Ok(()) => info!(what, name, "removed a leftover of a move"),
         // The database no longer exists, which is normal after a completed move.
         Err(error) if error.code() == "3D000" => {}
-        Err(error) => warn!(what, name, %error, "cannot remove what a move has left"),
+        Err(error) => warn!(what, name, %error, "cannot remove a leftover of a move"),
     }
 }
 
@@ -194,8 +195,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_dropped_on_a_standby_beyond_its_limit_and_before_the_disk_is_low() {
-        // In MiB. The disk is low below 1,000.
+    fn a_slot_is_dropped_if_on_a_standby_or_over_its_limit_or_short_of_disk_space() {
+        // Sizes are in MiB. The disk counts as low when less than 1,000 MiB is free.
         for (is_on_standby, retained, limit, free, expected) in [
             (false, 100, Some(4_096), Some(5_000), None),
             (true, 0, Some(4_096), Some(5_000), Some("standby")),

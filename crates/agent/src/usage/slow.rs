@@ -1,4 +1,5 @@
-//! Logs the statements that take longer than the group's threshold, without their values, and keeps the latest.
+//! Logs statements that take longer than the group's threshold, with their values redacted. Also keeps each tenant's
+//! latest slow statements in memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::hosting::Hosting;
 /// The most statements to keep for each tenant.
 const KEPT_MAX: usize = 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// The most statements that may wait for their database's object names, which are needed to redact them.
+/// The maximum number of statements that may wait to be logged. They wait because redacting a statement needs the
+/// object names from its database.
 const QUEUE_MAX: usize = 4_096;
 const NAMES_EVERY: Duration = Duration::from_secs(60);
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +36,7 @@ pub(super) struct SlowLog(Arc<Mutex<Latest>>);
 
 #[derive(Default)]
 struct Latest {
-    /// 0: off.
+    /// 0 if the slow log is off.
     threshold_ms: u32,
     /// Why the last sample failed.
     error: String,
@@ -62,7 +64,7 @@ impl SlowLog {
         let mut tracker = Tracker::default();
         loop {
             let threshold_ms = orders.borrow().as_ref().map_or(0, |orders| orders.slow_statement_ms);
-            // A spare agent would log the acting agent's statements again.
+            // A spare agent does not sample, because it would log the same statements as the acting agent.
             let is_on = threshold_ms > 0 && (hosting.own().is_some() || hosting.is_ready());
             let sampled = match is_on {
                 true => match timeout(QUERY_TIMEOUT, slow::sample(hosting.server(), threshold_ms)).await {
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_tenant_displaces_only_its_own_statements_and_old_ones_expire() {
+    fn statements_are_capped_per_tenant_and_expire_with_age() {
         let [busy, quiet] = ["t_00000000000a", "t_00000000000b"].map(|id| TenantId::parse(id).unwrap());
         let (mut latest, now) = (Latest::default(), Instant::now());
         assert_eq!(latest.of_tenant(&busy, now), None);

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use crate::fixture::{self, TestInstance, TestTenant};
 
-/// Less than `statement_timeout`, so that a statement is not ended by that instead.
+/// How long to wait for a session to close. It is less than `statement_timeout`, so that a test cannot pass merely
+/// because its statement timed out.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pid of the pooled session that runs the query.
@@ -47,7 +48,7 @@ async fn a_session_is_reset_after_success_and_closed_after_failure() {
     assert_eq!(found, (first, "50s".to_owned(), "pg_catalog,pg_temp".to_owned()));
     let script = |statement: &str| [statement.to_owned()];
     host.server().in_one_transaction("postgres", &script("SELECT 1")).await.unwrap();
-    // `pg_stat_activity` must not show its last statement, which may contain a password's verifier.
+    // `pg_stat_activity` must not show the script's last statement, which may contain a password's verifier.
     let mut observer = host.server().control("postgres").await.unwrap();
     let last_query: String = sqlx::query_scalar("SELECT query FROM pg_stat_activity WHERE pid = $1")
         .bind(first)
@@ -90,7 +91,7 @@ async fn an_abandoned_statement_ends_with_its_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_sessions_neither_fail_a_step_after_a_restart_nor_block_a_stop() {
+async fn idle_pooled_sessions_cause_no_errors_when_postgresql_restarts_or_stops() {
     let bench = TestInstance::new().await;
     let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
     case.forward("create_roles").await.unwrap();

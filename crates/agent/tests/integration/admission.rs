@@ -1,4 +1,4 @@
-//! PostgreSQL enforces the registry's admission and the instance's mode.
+//! PostgreSQL admits a tenant only if the registry and the instance's mode both allow it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +100,7 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
         "a blocked tenant must stay blocked while the registry does not list it"
     );
 
-    // The block is saved, so it survives the restart without a registry.
+    // The agent saves the block, so the tenant stays blocked after a restart even without a registry.
     instance.host.supervisor().stop().await?;
     instance.host = Host::start(instance.settings.clone(), Tasks::default()).await?;
     (tenant.host, tenant.hosting) = (instance.host.clone(), instance.host.clone().into());
@@ -132,15 +132,15 @@ async fn a_blocked_tenant_is_refused_from_every_address_while_its_steps_go_on() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn steps_set_a_primarys_allowlists_and_the_registry_sets_a_standbys() -> Result<()> {
+async fn allowlists_come_from_steps_on_a_primary_and_from_the_registry_on_a_standby() -> Result<()> {
     let instance = TestInstance::new().await;
     let host = &instance.host;
     let (mut tenant, unknown) = (onboard(&instance).await?, onboard(&instance).await?);
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
     let written = host.hba().allowlists();
 
-    // A primary ignores a late answer that has an outdated allowlist and lacks a tenant,
-    // even after being briefly closed.
+    // Simulate a late response from the registry, which has an outdated allowlist and lacks a tenant. A primary
+    // ignores that response, even after it has been briefly closed.
     tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
     host.hba().admit(listing(&[&tenant]), Blocked::default())?;
     let session = open(&instance, remote, &tenant).await?;
@@ -178,7 +178,7 @@ async fn steps_set_a_primarys_allowlists_and_the_registry_sets_a_standbys() -> R
     sweeper.sweep(host).await?;
     wait_ended(old_password).await?;
 
-    // No step runs here until the promotion. After it, the isolation check accepts the replayed password.
+    // A standby refuses to run the step. After the promotion, the isolation check accepts the replayed password.
     let folder = tempfile::tempdir()?;
     let executor = StepExecutor::new(
         host.clone(),

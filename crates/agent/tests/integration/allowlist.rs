@@ -44,7 +44,7 @@ pub async fn elsewhere(to: u16) -> u16 {
         while let Ok((mut from, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut to = from_elsewhere(to).await;
-                // Either side may disconnect, which the test checks itself.
+                // Ignore an error. Either side may disconnect, and the test checks for that separately.
                 let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
             });
         }
@@ -52,8 +52,8 @@ pub async fn elsewhere(to: u16) -> u16 {
     port
 }
 
-/// Like [`elsewhere`], but for one client. After forwarding `messages` of the client's messages, it pauses until the
-/// test has passed the barrier twice.
+/// Like [`elsewhere`], but for one client. `messages` is the number of client messages to forward. The proxy then
+/// pauses until the test has passed the barrier twice.
 async fn pausing_proxy(to: u16, messages: usize, barrier: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -76,7 +76,7 @@ async fn pausing_proxy(to: u16, messages: usize, barrier: Arc<Barrier>) -> u16 {
         }
         barrier.wait().await;
         barrier.wait().await;
-        // Either side may disconnect, which the test checks itself.
+        // Ignore an error. Either side may disconnect, and the test checks for that separately.
         let _ = tokio::io::copy_bidirectional(&mut from, &mut to).await;
     });
     port
@@ -107,7 +107,7 @@ fn login(bench: &TestInstance, case: &TestTenant, host: &str, port: u16) -> PgCo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
+async fn narrowing_the_allowlist_ends_sessions_and_widening_it_allows_logins() {
     let bench = TestInstance::new().await;
     let (mut case, neighbour) = (TestTenant::new(&bench, "ehr"), TestTenant::new(&bench, "ehr"));
     case.tenant.allowlist = cidrs(&["127.0.0.2/32", "2001:db8::/32"]);
@@ -141,7 +141,7 @@ async fn a_narrower_allowlist_ends_sessions_and_a_wider_one_admits_them() {
     log_in(&bench, &case, far).await.unwrap();
 }
 
-/// An allowlist that disconnects all of the tenant's services may be a mistake.
+/// An allowlist that disconnects all of the tenant's services may be a mistake, so the change requires `ends_all`.
 async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut TestTenant, far: u16) {
     let (former, others) = (case.tenant.allowlist.clone(), cidrs(&["10.0.0.0/8"]));
     // The agent's probe is always allowed, and does not count as a service.
@@ -174,8 +174,8 @@ async fn ending_all_sessions_needs_ends_all(bench: &TestInstance, case: &mut Tes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_narrower_allowlist_ends_clients_at_every_stage_of_their_login() {
-    /// The client's messages in the shortest login: the TLS request, the ClientHello, the end of the handshake with the
-    /// startup packet, and two for SCRAM.
+    /// The number of messages that a client sends in the shortest login. They are the TLS request, the ClientHello,
+    /// the end of the handshake together with the startup packet, and two SCRAM messages.
     const MESSAGES: usize = 5;
     let bench = TestInstance::new().await;
     let mut case = TestTenant::new(&bench, "ehr");
@@ -312,8 +312,8 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     let probe = HbaProbe::at(&bench.settings, &last);
     let baseline = cost_of(&probe, &bench.settings.data_dir).await;
     let host = Host::start(bench.settings.clone(), Tasks::default()).await.unwrap();
-    // The tenant has no role, but PostgreSQL applies the HBA rules first. An unknown tenant meets the final reject
-    // rule.
+    // The tenant has no role, but PostgreSQL applies the HBA rules first, and so still asks for a password. An
+    // unknown tenant matches only the final `reject` rule.
     assert_eq!(probe.go().await.unwrap(), HbaProbeResult::AsksForPassword);
     let unknown = HbaProbe::at(&bench.settings, &TenantId::from_random(TENANTS + 1));
     assert_eq!(unknown.go().await.unwrap(), HbaProbeResult::Refused("28000".into()));
@@ -322,7 +322,7 @@ async fn five_thousand_tenants_keep_logins_and_rule_changes_fast() {
     host.hba().set_allowlist(&last, Some(cidrs(&["10.2.0.0/16"]))).await.unwrap();
     let (changed, among_all) = (began.elapsed(), cost_of(&probe, &bench.settings.data_dir).await);
     println!(
-        "{TENANTS} tenants: changed in {changed:?}, a probe takes {among_all:?}, and {baseline:?} without them"
+        "{TENANTS} tenants: changed in {changed:?}, a probe takes {among_all:?} ({baseline:?} with no tenants)"
     );
     assert!(changed < Duration::from_secs(5), "{changed:?} to change one allowlist");
     assert!(

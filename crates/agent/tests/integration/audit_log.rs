@@ -79,7 +79,8 @@ impl Audited {
         }
     }
 
-    /// Connects as a person who uses the server's socket to imitate the agent.
+    /// Connects as the superuser over the server's socket, with the agent's `application_name`. This simulates a
+    /// person who imitates the agent.
     async fn superuser(&self, database: &str, options: &[(&str, &str)]) -> PgConnection {
         let name = sqlx::query_scalar("SELECT current_setting('application_name')");
         let name: String = name.fetch_one(self.bench.host.server()).await.unwrap();
@@ -104,9 +105,10 @@ impl Audited {
         options.connect().await
     }
 
-    /// The records since the last call.
+    /// Returns the audit records that were written since the last call.
     async fn records(&mut self) -> Vec<Record> {
-        // PostgreSQL logs in order, so all earlier records come before this one.
+        // Run a marker statement. PostgreSQL logs in order, so once the marker's record arrives, all earlier records
+        // have arrived too.
         let last = format!("DROP VIEW IF EXISTS last_{}", rand::random::<u32>());
         let host = &self.bench.host;
         host.server().execute_outside_transaction(last.clone()).await.unwrap();
@@ -129,13 +131,14 @@ impl Audited {
         records
     }
 
-    /// Like `records`, but each as "kind|action|statement".
+    /// Like `records`, but formats each record as "kind|action|statement".
     async fn summary(&mut self) -> Vec<String> {
         let records = self.records().await.into_iter();
         records.map(|one| format!("{}|{}|{}", one.kind, one.action, one.statement)).collect()
     }
 
-    /// Checks the settings and compares the catalogs. Returns the details of all tampering and gaps that were recorded.
+    /// Checks the settings and compares the catalogs. Returns the action and detail of each new record of the kind
+    /// `tampering` or `gap`.
     async fn problems(&mut self) -> Vec<String> {
         self.watcher.check_settings().await.unwrap();
         self.watcher.compare_catalogs().await.unwrap();
@@ -172,7 +175,7 @@ async fn changes_personal_logins_and_tampering_are_recorded_without_pgaudit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pgaudit_adds_nested_ddl_and_never_keeps_postgresql_from_starting() {
+async fn pgaudit_records_nested_ddl_and_postgresql_starts_even_if_pgaudit_is_damaged() {
     let mut audited = Audited::new(true).await;
     if !has_pgaudit(&audited.bench.host).await {
         return not_played("pgaudit", "it is not installed for this version of PostgreSQL");
@@ -246,7 +249,7 @@ async fn operations_are_named(audited: &mut Audited, pgaudit: bool) {
     let nested = of(&migrator, "CREATE TABLE nested");
     let sources: Vec<&str> = nested.iter().map(|one| one.source.as_str()).collect();
     assert_eq!(sources, ["pgaudit"][..usize::from(pgaudit)]);
-    // The agent's own logins and queries are not recorded, and neither are its probes' attempts.
+    // The agent's own logins and queries are not recorded. Neither are the forbidden actions that its probes attempt.
     let is_change = |one: &&Record| ["ddl", "role"].contains(&one.kind.as_str()) && !one.role.ends_with("_a");
     let others: Vec<&Record> = records.iter().filter(|one| !is_change(one)).collect();
     assert!(others.iter().all(|one| one.kind == "login" && one.role == migrator), "{others:#?}");

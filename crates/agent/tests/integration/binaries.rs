@@ -1,4 +1,4 @@
-//! The server programs as an operator runs them: `config check`, and what the agent logs at the default level.
+//! Runs the server programs as an operator would. Tests `config check`, and the agent's log at the default level.
 
 use std::fs;
 use std::net::TcpListener;
@@ -16,7 +16,8 @@ const AGENT: &str = "name = 'vn-1'\ndata_dir = '/srv/agent'\nregistry.nodes = ['
 const REGISTRY: &str = "cluster = 'hospital'\ndata_dir = '/srv/node'\nkeys.path = 'root.key'\n\
     identity = { cert = 'n.crt', key = 'n.key', ca = 'root.crt' }\n";
 
-/// Runs `config VERB` on `server.toml` with this text, and returns stdout or, after exit status 1, stderr.
+/// Writes `text` to `server.toml`, and runs `config VERB` on that file. Returns stdout on success, and stderr if the
+/// exit status is 1.
 fn config(program: &Path, verb: &str, text: &str, env: &[(&str, &str)]) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("server.toml"), text).unwrap();
@@ -117,7 +118,7 @@ async fn the_agent_logs_its_lifecycle_and_backs_off_without_a_quorum() -> Result
     agent.stop().await?;
     logs(agent, &["stopping PostgreSQL", "PostgreSQL has stopped", "the agent has stopped"]).await?;
 
-    // An export replaces an earlier export, and no other file.
+    // `records export` overwrites an earlier export, but refuses to overwrite any other file.
     let file = fleet.dir().join("vn-1.records");
     let mut export = Command::new(Binaries::find()?.agent);
     export.arg("--config").arg(agent.config()).args(["records", "export"]).arg(&file);

@@ -1,5 +1,5 @@
-//! The step `admit_changes`: creates a temporary login on the target of a move. The source uses it to apply the
-//! tenant's ongoing changes to the loaded copy of the database.
+//! The step `admit_changes`: creates a temporary login on the target of a move. The source's agent uses this login to
+//! apply the tenant's ongoing changes to the target's copy of the database.
 
 use reeve_database::Error;
 use reeve_database::backup::bad_order;
@@ -12,7 +12,7 @@ use crate::steps::Context;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::AdmitChanges(order)) = context.input else {
-        return Err(bad_order("it lacks the step's input"));
+        return Err(bad_order("the order lacks the step's input"));
     };
     let side = SideDatabase::new(context.hosting.server(), &context.tenant.id, &order.database)?;
     login::create(&side, &order.verifier, order.start_lsn, Route::Network).await?;

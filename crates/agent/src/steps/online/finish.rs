@@ -1,4 +1,5 @@
-//! The step `finish_copy`: makes a complete copy the tenant's own database. The tenant's writes wait meanwhile.
+//! The step `finish_copy`: turns the completed copy into the tenant's database. The tenant's writes are paused during
+//! this step.
 
 use reeve_database::backup::bad_order;
 use reeve_database::backup::side::SideDatabase;
@@ -14,7 +15,7 @@ use crate::steps::backup::swap;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let Some(Input::FinishCopy(order)) = context.input else {
-        return Err(bad_order("it lacks the step's input"));
+        return Err(bad_order("the order lacks the step's input"));
     };
     let hosting = context.hosting;
     let side = SideDatabase::new(hosting.server(), &context.tenant.id, &order.database)?;

@@ -44,12 +44,12 @@ pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::FollowChanges(order)), Some(services), Some((key, epoch))) =
         (context.input, context.backups, context.attempt)
     else {
-        return Err(bad_order("it lacks the step's input"));
+        return Err(bad_order("the order lacks the step's input"));
     };
     let registry = Registry {
         api: &services.api,
         request: Mutex::new(SyncMoveRequest { key: Some(key.clone()), epoch, hold: false }),
-        latest: watch::Sender::new(Err(unreachable("it has not been asked"))),
+        latest: watch::Sender::new(Err(unreachable("no request has been sent yet"))),
     };
     let until = Instant::now() + REACH_WITHIN;
     while let Err(error) = registry.sync(None).await {
@@ -72,7 +72,8 @@ pub(in crate::steps) async fn undo(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of("the source is not closed for the move")))
 }
 
-/// Starts over whenever the target gets another address or certificate authority.
+/// Applies the tenant's changes to the target. Starts over whenever the target's address or certificate authority
+/// changes.
 async fn follow_target(
     context: &Context<'_>,
     order: &FollowChanges,
@@ -84,7 +85,8 @@ async fn follow_target(
     loop {
         switch.reopen().await?;
         switch.hold(false).await?;
-        // Disable the migration role, which has its own CONNECT on a shared server. No migration runs during a move.
+        // Disable the migration role, because on a shared server it has its own CONNECT privilege. This is safe,
+        // since no migration runs during a move.
         migrator::disable(server, tenant).await?;
         let password = password::read(context, &order.name)?;
         let (target, options) = reach(context, registry, tls, &password).await?;
@@ -107,7 +109,7 @@ async fn follow_target(
     }
 }
 
-/// Returns the target as it is now, and the options for the first of its endpoints that admits the move's login.
+/// Returns the current target, and the connection options for its first endpoint that accepts the move's login.
 async fn reach(
     context: &Context<'_>,
     registry: &Registry<'_>,
@@ -162,10 +164,11 @@ fn options(target: &MoveTarget, endpoint: &Endpoint, tls: &TlsFiles) -> Result<P
     })
 }
 
-/// One attempt's calls of `SyncMove`.
+/// Makes one attempt's `SyncMove` calls to the registry, and keeps the latest result.
 struct Registry<'a> {
     api: &'a Api,
-    /// Locked during a call, so that an earlier call cannot release the client hold that a later one has requested.
+    /// Locked during a call, which keeps the calls in order. Otherwise an earlier call could release the tenant's
+    /// clients after a later call had asked the registry to hold them.
     request: Mutex<SyncMoveRequest>,
     latest: watch::Sender<Result<SyncMoveResponse, Error>>,
 }
@@ -191,12 +194,13 @@ impl Registry<'_> {
     async fn keep_syncing(&self) -> Infallible {
         loop {
             sleep(SYNC_EVERY).await;
-            // Its error is in `latest`.
+            // `sync` stores any error in `latest`.
             let _ = self.sync(None).await;
         }
     }
 
-    /// The latest response. `None`: the last call got none. Fails if the registry has ended this attempt.
+    /// Returns the latest response, or `None` if the last call failed. Returns an error only if the registry has ended
+    /// this attempt.
     fn latest(&self) -> Result<Option<SyncMoveResponse>, Error> {
         match self.latest.borrow().clone() {
             Err(error) if error.code() == SUPERSEDED => Err(error),
@@ -238,8 +242,8 @@ impl Switch for MoveSwitch<'_> {
         })
     }
 
-    /// Asks the registry to hold the tenant's clients, or to release them. Returns whether they are held, and false if
-    /// the registry did not respond.
+    /// Asks the registry to hold the tenant's clients, or to release them. Returns true only if the registry responds
+    /// that they are held.
     async fn hold(&mut self, is_on: bool) -> Result<bool, Error> {
         if is_on {
             failpoint::at(STEP, false, Failpoint::BeforeHold).await;

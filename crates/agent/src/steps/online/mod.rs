@@ -1,4 +1,4 @@
-//! The steps of online moves, and of imports that follow their source; see [`reeve_database::online`].
+//! The steps of online moves, and of imports that keep applying their source's changes. See [`reeve_database::online`].
 //!
 //! ```text
 //! source:  plan ─► publish ─► (backup)                  follow ─►         ─► unpublish

@@ -1,4 +1,5 @@
-//! Keeps the password of a move's temporary login in the source's agent. The registry gets only its verifier.
+//! Stores the password of a move's temporary login. Only the source's agent has the password. The registry gets just
+//! the SCRAM verifier.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -15,7 +16,7 @@ use crate::steps::Context;
 /// A folder in the agent's `data_dir`. It has one file for each move, named after the move's slot.
 pub(crate) const FOLDER: &str = "moves";
 
-/// Creates and saves a password, or returns the one that an earlier attempt saved.
+/// Creates and saves a password. If an earlier attempt has saved a password, returns that password instead.
 pub(super) fn create(context: &Context<'_>, name: &str) -> Result<Zeroizing<String>, Error> {
     let path = path(context, name)?;
     if let Some(password) = read_file(&path)? {
@@ -38,7 +39,7 @@ pub(super) fn remove(context: &Context<'_>, name: &str) -> Result<(), Error> {
     Ok(remove_file(&path(context, name)?)?)
 }
 
-/// The moves that have a password in an agent's `data_dir`, and their files.
+/// Lists the password files in an agent's `data_dir`. Returns the slot name and the path for each file.
 pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let entries = match fs::read_dir(data_dir.join(FOLDER)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

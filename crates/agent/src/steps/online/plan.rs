@@ -22,7 +22,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::PlanMove(order)) => order.target.as_ref().map(|target| (order, target)),
         _ => None,
     };
-    let (order, target) = input.ok_or_else(|| bad_order("it lacks the step's input"))?;
+    let (order, target) = input.ok_or_else(|| bad_order("the order lacks the step's input"))?;
     if let Some(external) = context.hosting.external() {
         external.admission().check_movable(&context.tenant.id).await?;
     }
@@ -48,7 +48,8 @@ fn done(plan: MovePlan, line: String) -> Outcome {
     Outcome::Done(Proof { result: Some(step_report::Result::MovePlanned(plan)), ..Proof::of(line) })
 }
 
-/// Completes a TLS handshake with any of the target's endpoints. The move's login does not exist yet.
+/// Checks that at least one of the target's endpoints completes a TLS handshake. It cannot log in, because the move's
+/// login does not exist yet.
 async fn reach(target: &MoveTarget) -> Result<(), String> {
     if target.endpoints.is_empty() {
         return Err("it has no primary".to_owned());

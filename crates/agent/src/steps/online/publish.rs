@@ -28,12 +28,12 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// Undoes the step without waiting for a tenant's long transaction. Replica identities that such a transaction blocks
-/// are restored in the background, once the move has ended.
+/// Undoes the step without waiting for a tenant's long transaction. If such a transaction has locked a table, the
+/// table's replica identity is restored in the background after the move has ended.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match unpublish(context).await {
         Err(error) if error.code() == TABLE_LOCKED => {
-            let warning = format!("some replica identities are put back later: {error}");
+            let warning = format!("some replica identities will be restored later: {error}");
             let proof = Proof::of("the slot is dropped, and nothing is published");
             Ok(Outcome::Done(proof.with_warnings(&[warning])))
         }
@@ -55,7 +55,7 @@ pub(crate) async fn unpublish(context: &Context<'_>) -> StepResult {
 
 fn source(context: &Context<'_>) -> Result<Source, Error> {
     let Some(Input::PublishChanges(order) | Input::UnpublishChanges(order)) = context.input else {
-        return Err(bad_order("it lacks the step's input"));
+        return Err(bad_order("the order lacks the step's input"));
     };
     Ok(Source::of_tenant(context.hosting.server(), &context.tenant.id, &order.name))
 }

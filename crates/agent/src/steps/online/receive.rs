@@ -1,7 +1,7 @@
 //! The step `receive_changes`: lets an import's client write to the side database, until the copy is complete.
 //!
-//! The client's sessions come through its connection to the agent, so PostgreSQL gets no new HBA rule. The client's
-//! replication slot does not outlive a failure, so every error is final.
+//! The client's sessions are tunnelled through its connection to the agent, so PostgreSQL needs no new HBA rule. A
+//! failure drops the client's replication slot, so the import cannot resume and every error is permanent.
 
 use std::sync::Arc;
 
@@ -30,9 +30,9 @@ const LINE_CHARS_MAX: usize = 300;
 
 pub(in crate::steps) async fn forward(context: &Context<'_>) -> StepResult {
     let (Some(Input::ReceiveChanges(order)), Some(services)) = (context.input, context.backups) else {
-        return Err(bad_order("it lacks the step's input"));
+        return Err(bad_order("the order lacks the step's input"));
     };
-    let client = order.transfer.as_ref().ok_or_else(|| bad_order("it names no client"))?;
+    let client = order.transfer.as_ref().ok_or_else(|| bad_order("the order names no client"))?;
     let connection = transfer::accept(services, context, client).await?;
     let _ = connection.get_ref().0.set_nodelay(true);
     let received = receive(context, &order.database, Tunnel::new(connection)).await;
@@ -63,7 +63,7 @@ async fn receive(context: &Context<'_>, database: &str, mut tunnel: Tunnel) -> R
     Ok(Proof { lines, ..Proof::default() })
 }
 
-/// Relays the client's sessions and shows its progress, until it is done. Returns its report.
+/// Relays the client's sessions and records its progress, until the client is done. Returns the client's report.
 async fn relay(context: &Context<'_>, database: &str, tunnel: &mut Tunnel) -> Result<Vec<String>, Error> {
     let relay = Arc::new(Relay::for_side_database(context.hosting.server(), database));
     let mut sessions = JoinSet::new();

@@ -1,4 +1,5 @@
-//! Stores the history in one file for each interval, so that saving usually writes only the current one.
+//! Stores the load history in one file for each interval, so that a save usually writes only the current interval's
+//! file.
 //!
 //! `NUMBER.samples` holds a format byte, a CRC-32C of the rest, and the points as MessagePack.
 
@@ -13,8 +14,8 @@ use super::ring::{Interval, Ring};
 const FORMAT: u8 = 1;
 const SUFFIX: &str = ".samples";
 
-/// Reads all files. If one is unreadable, its five minutes of samples are lost and the next save deletes it. Keeping it
-/// would make it impossible to remove the samples of a tenant that is erased later.
+/// Reads all files. If a file is unreadable, its five minutes of samples are lost, and the next save deletes the file.
+/// It cannot be kept, because the agent could not remove an erased tenant's samples from it.
 pub(super) fn load(folder: &Path) -> Ring {
     let (mut ring, mut unreadable) = (Ring::default(), 0);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -31,7 +32,7 @@ pub(super) fn load(folder: &Path) -> Ring {
         }
     }
     if unreadable > 0 {
-        warn!(folder = %folder.display(), files = unreadable, "cannot read part of the history of load; charts have gaps there");
+        warn!(folder = %folder.display(), files = unreadable, "cannot read part of the load history; charts have gaps there");
     }
     ring
 }

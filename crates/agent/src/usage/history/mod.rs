@@ -21,10 +21,10 @@ use tracing::warn;
 use self::ring::Ring;
 use crate::hosting::Hosting;
 
-/// How often the history is saved, and so the most that is lost when the agent stops.
+/// How often the history is saved. When the agent stops, it loses at most this much history.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 
-/// A cloneable handle.
+/// A cloneable handle to the load history.
 #[derive(Clone)]
 pub(super) struct History {
     ring: Arc<Mutex<Ring>>,
@@ -32,7 +32,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Reads what the agent had saved, and starts the tasks that record and save.
+    /// Reads the saved history, and starts the tasks that record samples and save them.
     pub(super) fn start(
         hosting: &Hosting,
         agent_dir: &Path,
@@ -68,7 +68,8 @@ impl History {
         answer
     }
 
-    /// The tenants that have points, but no database in this sample. The registry replies which of them are deleted.
+    /// The tenants that have points, but no database in this sample. The agent asks the registry which of these
+    /// tenants have been deleted.
     pub(super) fn absent(&self, sample: &Sample) -> Vec<String> {
         let ring = self.ring.lock();
         let absent = ring.tenants().filter(|id| !sample.databases.contains_key(*id));
@@ -104,13 +105,13 @@ impl History {
             ticks.tick().await;
             let saved = disk::blocking(|| self.save());
             if !was_failing && let Err(error) = &saved {
-                warn!(folder = %self.folder.display(), %error, "cannot save the history of load; the agent keeps trying");
+                warn!(folder = %self.folder.display(), %error, "cannot save the load history; the agent keeps trying");
             }
             was_failing = saved.is_err();
         }
     }
 
-    /// A file that fails does not keep the others from being written.
+    /// Writes the files of the changed intervals. If one write fails, the remaining files are still written.
     fn save(&self) -> io::Result<()> {
         let changed = self.ring.lock().changed();
         let mut result = Ok(());
@@ -125,7 +126,7 @@ impl History {
     }
 }
 
-/// `None` unless this is a primary from which a standby streams.
+/// The longest lag of any standby, in seconds. `None` unless this member is a primary with a streaming standby.
 async fn longest_lag(hosting: &Hosting) -> Option<f32> {
     let lags = hosting.own()?.standby_lags().await.ok()?;
     lags.iter().map(|lag| lag.seconds as f32).reduce(f32::max)
@@ -145,7 +146,7 @@ mod tests {
     use super::ring::tests::{at, sample, tenant};
     use super::*;
 
-    /// Two tenants in four intervals.
+    /// Returns a history that has points for two tenants in four intervals.
     fn filled(folder: &Path) -> History {
         let history = History::open(folder.to_owned());
         for interval in 0..4 {
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_keeps_the_points_and_a_bad_file_loses_only_its_own() {
+    fn a_restart_keeps_all_points_except_those_in_unreadable_files() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("history");
         let points = |history: &History| history.ring.lock().points(&Some(tenant(1)), at(3));
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(points(&history).len(), 4);
         assert_eq!(points(&History::open(folder.clone())), points(&history));
 
-        // A newer format, and a changed value.
+        // Change the format byte in the first file, and a byte of the data in the second.
         for (interval, offset) in [(0, 0), (1, 40)] {
             let mut bytes = fs::read(file(&folder, interval)).unwrap();
             bytes[offset] ^= 2;

@@ -1,4 +1,5 @@
-//! The points of the last 24 hours in memory, for each tenant and for all of them together.
+//! Keeps the last 24 hours of load history in memory. There is one series of points for each tenant, and one for all
+//! tenants together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +15,15 @@ pub(super) type Interval = Vec<(Subject, Point)>;
 
 #[derive(Default)]
 pub(super) struct Ring {
-    /// Each is ordered by time, and is not empty.
+    /// Each series is ordered by time, and is not empty.
     series: BTreeMap<Subject, Vec<Point>>,
     /// The intervals whose files are out of date.
     changed: BTreeSet<u64>,
 }
 
 impl Ring {
-    /// Adds a sample. A rate needs two samples of the same database, so databases that `before` lacks are left out.
+    /// Adds a sample. A rate needs two samples of the same database, so a database gets no point of its own unless it
+    /// is also in the previous sample, `before`.
     pub(super) fn record(
         &mut self,
         at: Stamp,
@@ -49,18 +51,19 @@ impl Ring {
         self.changed.insert(interval_of(at));
     }
 
-    /// Adds what a file held.
+    /// Adds the points that were read from a file.
     pub(super) fn insert(&mut self, interval: Interval) {
         for (subject, point) in interval {
             *self.point(subject, point.interval()) = point;
         }
     }
 
-    /// Finds or inserts the point for an interval. The caller must fill in a newly inserted one.
+    /// Finds or inserts the point for an interval. A new point is empty, and the caller must fill it in.
     fn point(&mut self, subject: Subject, interval: u64) -> &mut Point {
         let points = self.series.entry(subject).or_default();
         let index = points.binary_search_by_key(&interval, Point::interval).unwrap_or_else(|index| {
-            // Doubling the capacity would nearly double the memory of a full ring.
+            // Grow by exactly one point. By default a `Vec` doubles its capacity, which would nearly double the
+            // memory of a full ring.
             points.reserve_exact(1);
             points.insert(index, Point::default());
             index
@@ -142,7 +145,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_what_was_measured_is_recorded() {
+    fn only_measured_values_are_recorded() {
         let mut ring = Ring::default();
         ring.record(at(0), &Sample::default(), &sample(1), true, None);
         ring.record(at(1), &sample(1), &Sample::default(), true, None);

@@ -1,4 +1,4 @@
-//! When changes are sent, and how a stream handles failures of the sink, the agent and the slot.
+//! Tests when a stream sends changes, and how it handles failures of the sink, the agent and the slot.
 
 use reeve_local::consumer::Behaviour;
 use reeve_proto::v1::StreamState;
@@ -10,7 +10,7 @@ const SCHEMA: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text);
     INSERT INTO visits SELECT n, repeat('x', 1000) FROM generate_series(1, 4000) n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
+async fn changes_are_sent_after_replication_and_acknowledged_after_the_sink_stores_them() {
     let mut rig = Rig::new(SCHEMA).await;
 
     // The table is larger than all buffers, so the snapshot holds its lock while it waits for the sink.
@@ -25,7 +25,7 @@ async fn changes_are_sent_once_safe_and_acknowledged_once_stored() {
     let time = headers["webhook-timestamp"].parse().unwrap();
     assert_eq!(headers["webhook-signature"], sign(SIGNING_KEY, &headers["webhook-id"], time, &body));
 
-    // No batch of a transaction is sent before the standbys have its commit.
+    // The agent sends no part of a transaction until the standbys have received its commit.
     rig.is_replicating = false;
     let before = rig.end_of_wal().await;
     rig.sql("UPDATE visits SET ward = 2 WHERE id <= 1500").await;

@@ -1,4 +1,4 @@
-//! Change streams from a real PostgreSQL to real sinks. The tests play the registry.
+//! Tests change streams, with a real PostgreSQL and real sinks. The tests simulate the registry.
 
 mod delivery;
 mod nats;
@@ -24,13 +24,13 @@ use crate::fixture::{TestInstance, TestTenant};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNING_KEY: &[u8] = b"a key for tests";
 
-/// One tenant with one stream.
+/// A test fixture that has one tenant with one stream.
 struct Rig {
     runner: Runner,
     order: StreamOrder,
-    /// The registry lists the stream.
+    /// Whether the simulated registry includes the stream in its response.
     is_ordered: bool,
-    /// The standbys have all WAL.
+    /// Whether `sync` pretends that the standbys have received all WAL.
     is_replicating: bool,
     consumer: Consumer,
     /// A session of the role that runs migrations.
@@ -89,7 +89,7 @@ impl Rig {
         self.number("pg_current_wal_flush_lsn() - '0/0'").await
     }
 
-    /// One exchange with the registry.
+    /// Simulates one exchange with the registry: takes the agent's report, and gives the agent the current order.
     async fn sync(&mut self) -> StreamReport {
         if self.is_replicating {
             let end = self.end_of_wal().await;
@@ -131,7 +131,7 @@ impl Rig {
         self.until(text, |_, report| report.state() == state && report.error.contains(text)).await
     }
 
-    /// Waits until the sink has all that is committed now.
+    /// Waits until the sink has every change that has been committed so far.
     async fn catch_up(&mut self) {
         let end = self.end_of_wal().await;
         let is_there = |rig: &Rig, report: &StreamReport| {
@@ -146,7 +146,7 @@ impl Rig {
         self.consumer.replica(&self.order.tenant_id)
     }
 
-    /// Asserts that the HTTP sink ends with the database's rows.
+    /// Waits for the stream to catch up, then asserts that the HTTP sink has the same rows as the database.
     async fn converge(&mut self, what: &str) -> Replica {
         self.catch_up().await;
         let replica = self.replica();
@@ -155,7 +155,7 @@ impl Rig {
     }
 
     /// Compares the replica with the database. Column values must match PostgreSQL's own JSON.
-    /// Columns named `derived` are generated.
+    /// Columns named `derived` are generated columns, and are left out of the comparison.
     async fn compare(&self, replica: &Replica, what: &str) {
         assert!(
             replica.is_complete && replica.outdated.is_empty() && replica.errors.is_empty(),
@@ -174,7 +174,7 @@ impl Rig {
         }
     }
 
-    /// Changes the tables and the masking rules, as the registry does once an edit is checked.
+    /// Changes the stream's tables and masking rules, as the registry does after an edit has been checked.
     fn edit(&mut self, tables: &[&str], mask: Option<MaskRules>) {
         let tables = tables.iter().map(|table| format!("public.{table}")).collect();
         self.order.earlier_rules.push(StreamRules {

@@ -27,16 +27,17 @@ pub trait CredentialSource: Send + Sync {
     /// Fetches a login of a tenant that is placed on this server.
     async fn fetch(&self, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String>;
 
-    /// Whether the registry has no such tenant on this server. Fails if the registry gives no answer.
+    /// Returns true if the registry does not place the tenant on this server. Fails if the registry gives no answer.
     async fn is_gone(&self, tenant: &TenantId) -> Result<bool, String>;
 
-    /// Whether a rotation has a password that is not published yet.
+    /// Whether a rotation has prepared a new password that is not published yet.
     async fn has_next(&self, _tenant: &TenantId) -> Result<bool, String> {
         Ok(false)
     }
 }
 
-// Bodies of async traits only delegate: llvm-cov (22.1) crashes on a branch inside one.
+// These methods only delegate to free functions, because llvm-cov (22.1) crashes on a branch inside an async trait
+// method.
 #[tonic::async_trait]
 impl CredentialSource for Api {
     async fn fetch(&self, tenant: &TenantId, wanted: CredentialSelector) -> Result<Login, String> {

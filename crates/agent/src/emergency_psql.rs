@@ -12,13 +12,14 @@ use reeve_host::installation::emergency_psql::{self as psql, Instance};
 use crate::config::Config;
 use crate::records;
 
-/// The databases that every instance has. The names of a restore's databases begin with their tenant's id.
+/// The databases that every instance has. Any other database is recognized by the tenant id at the start of its name,
+/// including the databases that a restore creates.
 const SERVER_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 /// The command line of `reeve-agent psql`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Why you need a superuser, in one line, for the audit log.
+    /// Why you need superuser access. This one line goes into the audit log.
     #[arg(long, value_name = "TEXT", value_parser = psql::parse_reason)]
     reason: String,
     /// A tenant's slug or id, or the name of a database.
@@ -37,7 +38,7 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
     if config.external().is_some() {
         bail!(
             "this agent's server is external, and Reeve has no superuser there. \
-             Connect with the provider's administrator account; the provider's log records what it does"
+             Connect with the provider's administrator account; the provider's log records that account's actions"
         );
     }
     let database = database_of(&arguments.tenant, || records::hosted_slugs(&config.data_dir))?;
@@ -73,7 +74,7 @@ pub async fn run(config: &Config, arguments: Arguments) -> anyhow::Result<()> {
     Err(command.args(&arguments.options).exec()).context("cannot run psql")
 }
 
-/// Whether the database has a tenant's name, and the agent's records do not place that tenant on this host.
+/// Whether the database is named after a tenant that the agent's records do not place on this host.
 fn is_unrecorded(database: &str, data_dir: &Path) -> bool {
     TenantId::parse(database).is_ok_and(|tenant| {
         let hosted = records::hosted_slugs(data_dir).unwrap_or_default();
@@ -81,7 +82,8 @@ fn is_unrecorded(database: &str, data_dir: &Path) -> bool {
     })
 }
 
-/// `hosted` reads the slug and the id of each tenant on this host.
+/// Resolves a slug, a tenant id or a database name to a database name. `hosted` returns the slug and the id of each
+/// tenant on this host.
 fn database_of(
     name: &str,
     hosted: impl FnOnce() -> std::io::Result<Vec<(String, TenantId)>>,
@@ -99,7 +101,7 @@ fn database_of(
         [id] => Ok(id.to_owned()),
         [] => bail!(
             "this host has no record of a tenant {name:?}. `reeve tenant get` shows a tenant's group and id; \
-             the id works without a record"
+             you can pass the id, which needs no record"
         ),
         _ => bail!(
             "this host has records of several tenants named {name}; use one of their ids: {}",

@@ -1,4 +1,4 @@
-//! Starts and stops a task for each stream that the registry orders, and removes what no stream needs any more.
+//! Runs a task for each change stream that the registry orders, and drops the slots and objects of removed streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,23 +20,25 @@ use super::sink::Sink;
 use super::{Lag, stream};
 use crate::hosting::Hosting;
 
-/// The most concurrent snapshots. A channel's stream starts for all of its tenants at once.
+/// The maximum number of concurrent snapshots. A limit is needed because a channel's stream starts for all of the
+/// channel's tenants at once.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
-/// How often leftovers are swept: a restore can bring back a database with the objects of a deleted stream.
+/// How often the runner looks for the slots and objects of deleted streams. This sweep is periodic because a restore
+/// can bring back a database that still has such objects.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 
-/// The streams of one primary. Dropping it stops them.
+/// Runs the streams of one primary. Dropping the runner stops the streams.
 pub struct Runner {
     context: Arc<Context>,
     streams: BTreeMap<String, Running>,
     allowed_hosts: Vec<String>,
     /// When the last sweep succeeded. `None`: a sweep is due.
     swept: Option<Instant>,
-    /// Databases by slot, as the isolation check knows them.
+    /// The streams' databases by slot name. The isolation check reads a copy, so that it does not report these slots.
     registered: BTreeMap<String, String>,
 }
 
-/// What the tasks share.
+/// The state that all stream tasks share.
 pub(super) struct Context {
     pub hosting: Hosting,
     pub continuity: Continuity,
@@ -45,7 +47,8 @@ pub(super) struct Context {
     pub news: Notify,
 }
 
-/// The large part of an order, which the registry sends only when it has changed.
+/// A stream's table and masking rules. They are large, so the registry includes them in an order only when they have
+/// changed.
 pub(super) struct Rules {
     pub current: StreamRules,
     pub earlier: Vec<StreamRules>,
@@ -176,7 +179,7 @@ impl Runner {
         self.context.news.notified().await;
     }
 
-    /// Applies a new order. It restarts the stream's task only if it must, because that interrupts a snapshot.
+    /// Applies a new order. Restarts the stream's task only if necessary, because a restart interrupts any snapshot.
     async fn update(&self, running: &mut Running, mut order: StreamOrder, has_same_hosts: bool) {
         let rules = Rules::take(&mut order, running.rules.as_ref());
         let has_same_rules = (running.rules.as_ref().zip(rules.as_ref()))
@@ -206,7 +209,8 @@ impl Runner {
         }
     }
 
-    /// Passes new secrets in the order to the running task. Returns whether the task can continue without a restart.
+    /// If the order has new secrets, passes them to the running task. Returns whether the task can continue without a
+    /// restart.
     fn pass_secrets(&self, running: &mut Running, order: &StreamOrder) -> bool {
         let old = &running.order;
         if old.signing_secret == order.signing_secret
@@ -245,8 +249,8 @@ impl Runner {
         }
     }
 
-    /// Polls the catalogs for streams that are not running. If a published table loses its key, PostgreSQL refuses
-    /// updates of it until a poll notices the change.
+    /// Polls the catalogs on behalf of streams that are not streaming. Even these need polls: if a published table
+    /// loses its key, PostgreSQL refuses to update the table until a poll notices the change.
     fn poll_for_idle_streams(&mut self) {
         if !polling::is_used(self.context.hosting.server()) {
             return;
@@ -267,7 +271,8 @@ impl Runner {
         }
     }
 
-    /// Does the work of `max_slot_wal_keep_size` on an external server, where that setting is the provider's.
+    /// On an external server, drops the slots that retain too much WAL. This replaces `max_slot_wal_keep_size`, which
+    /// only the provider can set there.
     async fn limit_wal(&mut self) -> Result<(), Error> {
         if self.context.hosting.own().is_some() || self.streams.is_empty() {
             return Ok(());
@@ -284,7 +289,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Drops the slots, and the objects in tenants' databases, of streams that are not in `wanted`.
+    /// Cleans up after streams that are not in `wanted`: drops their slots, and their objects in tenants' databases.
     async fn sweep(&mut self, wanted: BTreeMap<String, String>) -> Result<(), Error> {
         let context = self.context.clone();
         let server = context.hosting.server();
@@ -332,7 +337,7 @@ impl Rules {
     }
 }
 
-/// The order with only the fields whose change needs a restart of the task.
+/// Returns a copy of the order in which the fields that can change without restarting the task are cleared.
 fn work_of(order: &StreamOrder) -> StreamOrder {
     StreamOrder {
         position: 0,

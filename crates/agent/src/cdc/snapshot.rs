@@ -1,6 +1,7 @@
 //! Creates a slot, and reads a stream's tables as they were at the point where the slot begins.
 //!
-//! It reads as the dump role, and with `COPY`: planning a query could run a function from a tenant's index.
+//! The tables are read as the dump role. They are read with `COPY` rather than `SELECT`, because planning a query
+//! could run a tenant's function that an index uses.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -39,7 +40,8 @@ const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
     FROM unnest(pg_blocking_pids(coalesce($1, (SELECT active_pid FROM pg_replication_slots WHERE slot_name = $2)))) AS pid \
         LEFT JOIN pg_stat_activity USING (pid) LIMIT 3";
 
-/// Small tables come first: applications tend to truncate those, and truncating an unread table restarts the snapshot.
+/// Lists the tables in reading order, smallest first. Applications tend to truncate small tables, and the snapshot
+/// must restart if a table is truncated before it has been read.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
 /// Whether a table is unchanged since the snapshot. Catalog rows show the state at the snapshot, whereas catalog
 /// functions see the present, so the query compares the two.
@@ -51,7 +53,7 @@ const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenod
             (pg_identify_object_as_address('pg_class'::regclass, attrelid, attnum)).object_names[3]) \
     FROM pg_class WHERE oid = $1::oid";
 
-/// Creates the stream's slot, and queues the whole snapshot. Its last batch has the slot's position.
+/// Creates the stream's slot, and queues the whole snapshot. The last batch carries the slot's position.
 pub(super) async fn read(stream: &Stream, batches: mpsc::Sender<Batch>) -> Result<(), Stop> {
     let (mut exporter, mut session, mut reader) = begin(stream, &stream.slot, false, batches).await?;
     if let Some(timelines) = stream.context.continuity.timelines() {
@@ -79,7 +81,7 @@ pub(super) async fn read_again(
     reasons: &BTreeMap<u32, String>,
     batches: mpsc::Sender<Batch>,
 ) -> Result<(Connection, u64, Vec<Table>), Error> {
-    // A cancelled resend's session may still hold the slot while it waits for a transaction.
+    // If an earlier resend was cancelled, its session may still hold the slot while it waits for a transaction to end.
     slots::release(stream.server(), slot).await?;
     let (connection, mut session, mut reader) = begin(stream, slot, true, batches).await?;
     let (pid, lsn) = (reader.pid, reader.lsn);
@@ -92,7 +94,7 @@ pub(super) async fn read_again(
     Ok((connection, lsn, tables))
 }
 
-/// Returns the connection that created the slot, and a session in its snapshot.
+/// Creates the slot. Returns the connection that created it, a session that uses the slot's snapshot, and a reader.
 async fn begin<'a>(
     stream: &'a Stream,
     slot: &str,
@@ -160,14 +162,14 @@ async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> 
     }
 }
 
-/// Fails as soon as another session, such as a migration, waits for the snapshot's locks. Otherwise the application's
-/// writes would queue behind that session.
+/// Fails as soon as another session, such as a migration, waits for one of the snapshot's locks. The failure aborts
+/// the snapshot. If the snapshot continued, the application's writes would queue behind the waiting session.
 async fn give_way(server: &Server, pid: i32) -> Result<Infallible, Error> {
     loop {
         sleep(BLOCKING_POLL).await;
         let is_blocking: bool = sqlx::query_scalar(IS_BLOCKING).bind(pid).fetch_one(server).await?;
         if is_blocking {
-            return Err(begins_again("a statement needed a lock that it held"));
+            return Err(begins_again("it held a lock that another session needed"));
         }
     }
 }
@@ -180,7 +182,7 @@ struct Reader<'a> {
     stream: &'a Stream,
     /// The pid of the session that reads.
     pid: i32,
-    /// Where the slot begins.
+    /// The LSN at which the slot begins.
     lsn: u64,
     commit: Commit,
     number: u64,
@@ -325,7 +327,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Queues the last batch, which has the position.
+    /// Queues the last batch, which carries the slot's position.
     async fn finish(mut self) {
         self.batch.position = self.lsn;
         self.flush().await;
@@ -337,7 +339,7 @@ impl Reader<'_> {
     }
 }
 
-/// A field of `COPY`'s text format. `None` is NULL.
+/// Decodes a field of `COPY`'s text format. Returns `None` for NULL.
 fn unescape(field: &str) -> Option<Cow<'_, str>> {
     if !field.contains('\\') {
         return Some(Cow::Borrowed(field));

@@ -1,4 +1,5 @@
-//! The task of one stream: checks its tables, sends a snapshot if it has no position, and then follows its slot.
+//! The task that runs one stream. It checks the tables, sends a snapshot if the stream has no position yet, and then
+//! sends the changes from the slot.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,9 +35,9 @@ const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_LONGEST: Duration = Duration::from_secs(60);
 /// The backoff is reset after an attempt that lasted this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(300);
-/// The poll interval while waiting for a restart, or for a database that cannot be opened.
+/// The poll interval while the task waits for PostgreSQL to restart, or for a database to accept connections.
 const POLL: Duration = Duration::from_secs(1);
-/// How often a position without events is confirmed.
+/// How often the stream confirms its WAL position when there are no events to send.
 const IDLE_EVERY: Duration = Duration::from_millis(50);
 
 const IS_LOGICAL: &str = "SELECT current_setting('wal_level') = 'logical'";
@@ -53,12 +54,13 @@ pub(super) struct Stream {
     pub slot: String,
     pub origin: Origin,
     pub selection: Selection,
-    /// The earlier selections that the sink's rows may still reflect until the order's edit is applied.
+    /// The selections from before the latest edit of the stream. Until that edit is applied, the sink may still hold
+    /// rows that were sent under them.
     earlier: Vec<Selection>,
     pub progress: Progress,
 }
 
-/// Runs the stream. Returns only if it cannot continue without a new order.
+/// Runs the stream. Returns only if the stream cannot continue without a new order from the registry.
 pub(super) async fn run(
     context: Arc<Context>,
     order: StreamOrder,
@@ -166,8 +168,8 @@ impl Stream {
             warn!(%error, "the stream has stopped; the agent keeps trying");
             self.progress.set(state, Some(&error));
             if has_begun && self.progress.position() == 0 {
-                // The slot of an unfinished snapshot only retains WAL.
-                // If the drop fails, the next attempt reports that.
+                // The next attempt starts the unfinished snapshot again with a new slot, so this slot would retain
+                // WAL for nothing. If the drop fails, the next attempt tries again and reports the error.
                 let _ = self.context.drop_slot(&self.slot).await;
             }
             if delivery.recover(&error).await || began.elapsed() >= RECOVERED_AFTER {
@@ -177,7 +179,7 @@ impl Stream {
         }
     }
 
-    /// Sends the last event of a stream whose tenant is gone. Every attempt sends it with the same ID.
+    /// Sends the last event of a stream whose tenant is gone. The event has the same ID in every attempt.
     async fn end(&self, mut delivery: Delivery<'_>) {
         let (commit, mut batch) = (self.origin.commit(0, envelope::now(), None), Batch::default());
         batch.announce(&commit, 0, "end", &json!({"reason": self.order.end_reason}));
@@ -186,10 +188,11 @@ impl Stream {
         self.context.news.notify_one();
     }
 
-    /// `has_begun`: this task has begun a snapshot in this generation.
+    /// Runs the stream until something stops it. `has_begun` records whether this task has begun a snapshot in the
+    /// stream's current generation.
     async fn attempt(&self, delivery: &mut Delivery<'_>, has_begun: &mut bool) -> Result<Infallible, Stop> {
         let server = self.server();
-        // If the agent runs the server itself, it can restart it with the settings that streams need.
+        // An agent that runs the server itself can restart the server with the settings that streams need.
         let is_configurable = self.context.hosting.own().is_some();
         let is_accepted = self.progress.lock().report.accepted;
         if !is_accepted {
@@ -283,8 +286,9 @@ impl Stream {
         delivery.pump(queue, read).await
     }
 
-    /// The edit that is not applied yet, if any.
-    /// Call after reading the catalog, so that the edit's LSN follows that read.
+    /// Returns the edit that has not been applied yet, if any. The edit takes effect at an LSN that this function
+    /// writes.
+    /// Call this after reading the catalog, so that the LSN is later than that read.
     async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
         let (applied, announced) = {
             let achieved = self.progress.lock();
@@ -301,8 +305,8 @@ impl Stream {
         }))
     }
 
-    /// Decodes changes into a batch while the sink is busy. Once the batch is full, it stops reading, which makes
-    /// PostgreSQL wait.
+    /// Decodes changes into the next batch while the sink is busy with the previous batch. Stops reading when the
+    /// batch is full, which makes PostgreSQL wait.
     async fn decode(
         &self,
         connection: &mut Connection,

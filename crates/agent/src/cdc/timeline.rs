@@ -1,8 +1,11 @@
-//! Decides whether a stream on an external server can continue, where the provider may have failed over.
+//! Decides whether a stream on an external server can continue, given that the provider may have failed over.
 //!
-//! The promoted standby may lack commits that the sink has, and its copy of the slot may be ahead of the sink. So the
-//! tenant's database records the timeline on which each stream last sent. While the server is on that timeline, the
-//! slot is trusted. On another timeline, only the agent process that was sending can prove that nothing is lost.
+//! A promoted standby may lack commits that the sink already has. Its copy of the slot may also be ahead of the sink.
+//! To detect a failover, the agent records in the tenant's database the timeline on which each stream last sent
+//! changes.
+//!
+//! While the server is on that timeline, the agent trusts the slot. On another timeline, only the agent process that
+//! was sending can prove that nothing is lost, because only that process remembers how far it got.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +16,11 @@ use reeve_database::cdc::{Stop, polling, slots};
 use reeve_database::{Error, Server};
 use sqlx::PgConnection;
 
-/// From this version, a standby invalidates a slot when it removes catalog rows that the slot needs.
+/// From this PostgreSQL version on, a standby invalidates a slot if catalog rows that the slot needs are removed.
 const COPIES_CHECKED_SINCE: u32 = 16;
 const LOST_CHANGES: &str = "the server has lost changes that were sent";
 
-/// What this process has sent, by slot. Cheap to clone.
+/// Remembers, for each slot, the timeline and the LSN up to which this process has sent changes. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Timelines(Arc<Mutex<BTreeMap<String, Sent>>>);
 
@@ -25,7 +28,7 @@ pub(super) struct Timelines(Arc<Mutex<BTreeMap<String, Sent>>>);
 struct Sent {
     system: String,
     timeline: u32,
-    /// The last epoch in which this agent sent.
+    /// The last epoch in which this agent sent changes.
     epoch: u64,
     /// The sink has everything before this LSN, and nothing after `at_most`.
     stored: u64,
@@ -35,14 +38,15 @@ struct Sent {
 /// The server's state when a stream resumes.
 #[derive(Clone, Copy)]
 struct Found {
-    /// The LSN up to which the server shares the WAL that the stream read. `None`: its history is unrelated.
+    /// Up to this LSN, the server's WAL is the same as the WAL that the stream read. `None` if the two histories are
+    /// unrelated.
     common_until: Option<u64>,
     confirmed: u64,
     /// The slot was copied to a standby, and this PostgreSQL version is too old to invalidate a damaged copy.
     may_be_damaged: bool,
 }
 
-/// A stream that is about to send.
+/// The connections, slot and epoch of a stream that is about to start sending.
 pub(super) struct Start<'a> {
     pub server: &'a Server,
     pub session: &'a mut PgConnection,
@@ -52,9 +56,10 @@ pub(super) struct Start<'a> {
 }
 
 impl Timelines {
-    /// Call when the stream's slot was created at `lsn`, before its snapshot is sent.
+    /// Records that the stream's slot was created at `lsn`. Call this before sending the snapshot.
     pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
-        // Report a gap: the sink would skip a snapshot whose IDs are below those that it has already received.
+        // Event IDs are built from LSNs. If the sink may already have IDs above `lsn`, it would skip the snapshot's
+        // events, so report a gap.
         if self.0.lock().get(start.slot).is_some_and(|sent| sent.at_most > lsn) {
             return Err(Stop::Gap(LOST_CHANGES.to_owned()));
         }
@@ -63,13 +68,14 @@ impl Timelines {
         Ok(self.record(start, sent).await?)
     }
 
-    /// Returns the position from which the stream continues. `position` is the one saved in the registry, or later.
+    /// Returns the LSN from which the stream continues. `position` is the LSN saved in the registry, or a later LSN.
     pub(super) async fn resume(&self, start: Start<'_>, position: u64, confirmed: u64) -> Result<u64, Stop> {
         let (system, timeline) = start.connection.identify().await?;
         let end = slots::flushed_lsn(start.server).await?;
         let recorded = polling::timeline(start.session, start.slot).await?;
-        // This process's memory counts only if no other agent has sent since. The provider's failover raises the epoch
-        // by one, whereas a handover to another agent and back raises it by two.
+        // The progress that this process remembers is valid only if no other agent has sent changes in the meantime.
+        // The epoch tells the cases apart: a failover at the provider raises it by one, whereas a handover to another
+        // agent and back raises it by two.
         let is_last = |sent: &Sent| {
             start.epoch <= sent.epoch + 1 && recorded == Some(name(&sent.system, sent.timeline))
         };
@@ -97,7 +103,7 @@ impl Timelines {
             // Another agent may have sent any of the server's WAL.
             None if recorded == Some(name(&system, timeline)) => (position.max(confirmed), end),
             None => {
-                let why = "the provider failed over, and the agent cannot tell what was sent before";
+                let why = "the provider failed over, and the agent does not know which changes were sent";
                 return Err(Stop::Gap(why.to_owned()));
             }
         };
@@ -132,7 +138,7 @@ impl Sent {
         if found.common_until.is_none_or(|lsn| lsn < self.at_most) {
             Some(LOST_CHANGES)
         } else if found.confirmed > self.stored {
-            Some("the stream's replication slot is ahead of what was sent")
+            Some("the stream's replication slot is ahead of the changes that were sent")
         } else if found.may_be_damaged {
             Some(
                 "the provider failed over, and PostgreSQL 15 does not check its copy of the replication slot",
@@ -152,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_continues_only_if_no_sent_change_is_lost_and_no_unsent_one_skipped() {
+    fn a_gap_is_reported_if_changes_may_be_lost_or_skipped() {
         let sent = Sent { system: String::new(), timeline: 1, epoch: 1, stored: 10, at_most: 20 };
         for (common_until, confirmed, may_be_damaged, expected) in [
             (Some(20), 10, false, "None"),

@@ -10,10 +10,10 @@ use reeve_schema::{Folder, Options};
 use tokio::sync::watch;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// The pause after a check is at least this many times the check's duration, since a check reads every file.
+/// A check reads every file and can be slow. So the pause after a check is at least this many times its duration.
 const IDLE_FACTOR: u32 = 100;
 
-/// For each configured channel, its newest version or why its folder cannot be used.
+/// Maps each configured channel to its newest version, or to the reason why its folder cannot be used.
 pub type Status = BTreeMap<String, Result<u32, String>>;
 
 /// Reads and checks a whole folder.
@@ -40,7 +40,7 @@ pub fn read(path: &Path, channel: &str) -> Result<Channel, Error> {
     .prepared())
 }
 
-/// Checks the folders now, and then periodically while there is a receiver.
+/// Checks the folders now, and then periodically until the returned receiver and all its clones are dropped.
 pub fn watch(folders: BTreeMap<String, PathBuf>) -> std::io::Result<watch::Receiver<Status>> {
     let (sender, receiver) = watch::channel(check(&folders));
     let run = move || {

@@ -30,7 +30,7 @@ pub struct PushedChannels {
 struct Cached {
     revision: u64,
     channel: Option<Arc<Channel>>,
-    /// Kept so that only new files are downloaded after the next push.
+    /// The downloaded chunks. They are kept so that only new files must be downloaded after the next push.
     chunks: Chunks,
 }
 
@@ -40,9 +40,9 @@ impl PushedChannels {
         PushedChannels { api, cache: Mutex::default(), newest: Mutex::default() }
     }
 
-    /// The channel as of the push at `revision`, or of a later one.
+    /// Returns the channel as it was pushed at `revision`. If it has to be fetched, it may come from a later push.
     pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
-        // Evict other trials' channels, since each exists only during its trial.
+        // Each trial of a push has its own temporary channel. Evict the channels of all other trials.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
         self.cache.lock().retain(|other, _| is_kept(other));
         self.newest.lock().retain(|other, _| is_kept(other));
@@ -74,10 +74,10 @@ impl PushedChannels {
         let response = self.api.schemas().get_schema(request).await;
         let response = response.map_err(|status| unavailable(status.message()))?;
         let listing = response.into_inner().schema;
-        listing.ok_or_else(|| unavailable("the response names no channel"))
+        listing.ok_or_else(|| unavailable("the response contains no channel"))
     }
 
-    /// Downloads the listing's missing chunks into `chunks`, and removes all others.
+    /// Downloads the listed chunks that `chunks` lacks, and removes the chunks that are not listed.
     async fn download(&self, listing: &SchemaChannel, chunks: &mut Chunks) -> Result<(), Error> {
         let migrations = [&listing.versions, &listing.repeatables, &listing.seeds];
         let earlier = listing.earlier_files.iter().flat_map(|files| [&files.repeatables, &files.seeds]);

@@ -1,7 +1,7 @@
 //! Probes the isolation of a few tenants each round by attempting forbidden connections and statements.
 //!
-//! A refusal counts as a pass only if the tenant's login succeeds both before and after it. An inconclusive probe is
-//! not a pass, and three in a row are a finding.
+//! A probe passes if PostgreSQL refuses the attempt, and the tenant's normal login works both before and after the
+//! attempt. An inconclusive probe does not pass. Three inconclusive probes in a row open a finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use reeve_host::round_robin::RoundRobin;
 
-/// Consecutive inconclusive probes that make a finding.
+/// This many inconclusive probes in a row open a finding.
 const UNPROVED_MAX: u32 = 3;
 /// The error code of a probe whose forbidden action succeeded.
 const LEAK: &str = "LEAK";
@@ -22,7 +22,7 @@ const RECHECKS_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub struct Prober {
     round_robin: RoundRobin,
-    /// Tenants that were due while a step was running on them.
+    /// Tenants whose probe was postponed because a step was running on them.
     postponed: BTreeSet<TenantId>,
     unproved: BTreeMap<TenantId, u32>,
     /// Tenants with a finding that no later probe has cleared.
@@ -83,7 +83,7 @@ impl Prober {
 #[derive(Debug, Default)]
 pub struct ProbeResults {
     found: Vec<ObservedFinding>,
-    /// The tenants whose probe was conclusive. Only such a probe closes a leak's finding.
+    /// The tenants whose probe was conclusive. Only a conclusive probe can close a finding about a leak.
     verdicts: BTreeSet<TenantId>,
 }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn inconclusive_probes_close_nothing_and_the_third_is_a_finding() {
+    fn inconclusive_probes_never_close_a_finding_and_three_in_a_row_open_one() {
         let (mut prober, one) = (Prober::default(), TenantId::from_random(1));
         let mut record = |probed: Result<(), Error>| {
             let mut results = ProbeResults::default();
@@ -173,17 +173,17 @@ mod tests {
         let all: BTreeSet<TenantId> = (1..=9).map(TenantId::from_random).collect();
         let (leaks, none) = (TenantId::from_random(1), BTreeSet::new());
         let is_probed = |prober: &mut Prober| prober.next(&all, &none, 1).contains(&leaks);
-        assert!(is_probed(&mut prober), "the round-robin order reaches it");
+        assert!(is_probed(&mut prober), "the tenant is first in round-robin order");
         prober.note(&leaks, leak(), &mut results);
         assert!(is_probed(&mut prober) && is_probed(&mut prober));
         prober.note(&leaks, inconclusive(), &mut results);
         assert!(is_probed(&mut prober), "the leak stays open");
         prober.note(&leaks, Ok(()), &mut results);
-        assert!(!is_probed(&mut prober), "the round-robin order moves on");
+        assert!(!is_probed(&mut prober), "a repaired tenant is no longer probed in every round");
     }
 
     #[test]
-    fn a_result_is_held_back_during_a_step_and_the_latest_counts() {
+    fn the_latest_result_is_reported_once_the_step_has_ended() {
         let (mut prober, mut results) = (Prober::default(), ProbeResults::default());
         let one = TenantId::from_random(1);
         let (none, half_done) = (BTreeSet::new(), BTreeSet::from([one.clone()]));

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Postgres;
 
-/// The most networks in addition to `postgres.network`.
+/// The maximum number of networks in addition to `postgres.network`.
 const OTHER_NETWORKS_MAX: usize = 8;
 const NETWORK_BYTES_MAX: usize = 63;
 const HOST_BYTES_MAX: usize = 253;
@@ -36,7 +36,7 @@ pub struct AdvertisedEndpoint {
 }
 
 impl AdvertisedEndpoint {
-    /// Converts it to the protobuf message.
+    /// Converts the endpoint to its protobuf message.
     pub fn endpoint(&self) -> Endpoint {
         Endpoint { network: self.network.clone(), host: self.host.clone(), port: u32::from(self.port) }
     }
@@ -48,7 +48,7 @@ impl fmt::Display for AdvertisedEndpoint {
     }
 }
 
-/// Reads and validates the endpoints. The one for `postgres.network` comes first.
+/// Reads and validates the endpoints. The endpoint for `postgres.network` comes first.
 pub(super) fn read(postgres: &Postgres) -> Result<Vec<AdvertisedEndpoint>, Error> {
     let own = AdvertisedEndpoint {
         network: postgres.network.clone(),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_endpoint_names_its_field() {
+    fn the_error_for_an_invalid_endpoint_names_the_field() {
         let field = |postgres: &Postgres| read(postgres).unwrap_err().key().to_owned();
         let long = "n".repeat(64);
         for name in ["", "a b", "mạng", long.as_str()] {

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::endpoints::check_host;
 use super::{Config, ENV_PREFIX, Mode};
 
-/// Above PostgreSQL's own limit, because Azure's older servers take `user@server` and remove the suffix themselves.
+/// The maximum length of the account's name. It exceeds PostgreSQL's own limit, because Azure's older servers expect
+/// `user@server` and remove the suffix themselves.
 const USER_BYTES_MAX: usize = 127;
 
-/// The keys and tables that only an agent with its own PostgreSQL reads, each with a remedy.
+/// The keys and tables that apply only if the agent runs PostgreSQL itself. Each comes with the advice that the error
+/// message gives for an external server.
 const MANAGED_ONLY: [(&str, &str); 12] = [
     ("postgres.data_dir", "remove it"),
     ("postgres.socket_dir", "remove it"),
@@ -33,7 +35,8 @@ const EXTERNAL_ONLY: [&str; 3] = ["external", "transfer.host", "transfer.listen"
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExternalSettings {
-    /// The DNS name or IP address of the external server's writer endpoint. Its certificate must have this name.
+    /// The DNS name or IP address of the external server's writer endpoint. The server's certificate must include this
+    /// name.
     pub host: String,
     /// The port of the writer endpoint.
     pub port: u16,
@@ -41,7 +44,8 @@ pub struct ExternalSettings {
     pub user: String,
     /// The absolute path of the provider's CA certificates, as PEM or DER. Clients get them from the registry.
     pub ca_file: PathBuf,
-    /// The absolute path of a file with the account's password. Set this, `password_env` or `vault`.
+    /// The absolute path of a file with the account's password. Set exactly one of `password_file`, `password_env` and
+    /// `vault`.
     pub password_file: Option<PathBuf>,
     /// The name of an environment variable with the account's password.
     pub password_env: Option<String>,
@@ -51,8 +55,8 @@ pub struct ExternalSettings {
     pub reader_host: Option<String>,
     /// The port of the reader endpoint. 0: the same as `port`.
     pub reader_port: u16,
-    /// Accepts a server that lets the account in with any password. Tenants are then not isolated, so use it only
-    /// for development.
+    /// Allows a server that does not check the account's password. On such a server tenants are not isolated, so use
+    /// this setting only for development.
     pub allow_passwordless: bool,
 }
 
@@ -62,21 +66,22 @@ pub struct ExternalSettings {
 pub struct VaultSecret {
     /// Vault's URL.
     pub address: String,
-    /// The secret with the account's password, as `vault kv get` takes it. The engine may have version 1 or 2.
+    /// The path of the secret that holds the account's password, as you would pass it to `vault kv get`. Versions 1
+    /// and 2 of the key-value engine both work.
     pub path: String,
-    /// The field of that secret.
+    /// The field of the secret that holds the password.
     pub field: String,
     /// How the agent logs in to Vault: `token`, `approle` or `kubernetes`.
     pub auth: Auth,
-    /// Where that login method is mounted, if not at its name.
+    /// The mount path of the login method. Unset: the method's name.
     pub auth_mount: String,
     /// AppRole's role id, or the role of the Kubernetes login.
     pub role: String,
-    /// The absolute path of Vault's token, secret id or JWT.
+    /// The absolute path of a file with the token, secret id or JWT for logging in to Vault.
     pub secret_file: String,
     /// Vault's namespace.
     pub namespace: String,
-    /// The absolute path of a PEM file with the only CAs to trust for Vault. Unset: the system's.
+    /// The absolute path of a PEM file with the only CAs to trust for Vault. Unset: the system's CAs.
     pub ca_file: String,
 }
 
@@ -148,7 +153,7 @@ impl ExternalSettings {
             (Some(_), None, false) => Ok(()),
             (None, Some(name), false) if name.to_ascii_uppercase().starts_with(ENV_PREFIX) => wrong(
                 "password_env",
-                "must not begin with REEVE_AGENT_, because those variables are settings",
+                "must not begin with REEVE_AGENT_, because the agent reads such variables as settings",
             ),
             (None, Some(name), false) if name.is_empty() || name.contains(['=', '\0']) => {
                 wrong("password_env", "must be the name of a variable")
@@ -164,7 +169,7 @@ impl ExternalSettings {
 }
 
 impl VaultSecret {
-    /// These settings as Vault's client takes them.
+    /// Converts these settings to the form that the Vault client expects.
     pub fn provider(&self) -> Provider {
         Provider {
             kind: ProviderKind::Vault,

@@ -1,4 +1,6 @@
-//! The agent's configuration: defaults, TOML file, `REEVE_AGENT_…` (`__` between levels), then `--set`.
+//! The agent's configuration. It is read in layers, and later layers win: the defaults, the TOML file, the
+//! environment, and `--set`. Environment variables begin with `REEVE_AGENT_` and have `__` between the levels of a
+//! key.
 
 mod endpoints;
 mod external;
@@ -38,7 +40,7 @@ pub struct Config {
     pub postgres: Postgres,
     /// The server and the account, if `postgres.mode` is `external`.
     pub external: ExternalSettings,
-    /// Migration folders on this machine, by channel. A pushed channel needs no entry.
+    /// Migration folders on this machine, by channel. A channel whose files were pushed to the registry needs no entry.
     pub schemas: BTreeMap<String, PathBuf>,
     /// The periodic isolation check.
     pub isolation: Isolation,
@@ -66,10 +68,11 @@ pub struct Registry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Postgres {
-    /// Who runs the server. `managed`: the agent creates, starts and stops it. `external`: a provider does, and
-    /// the agent connects as `external.user`. Keys of the other mode are refused.
+    /// Who runs the server. `managed`: the agent creates, starts and stops it. `external`: a provider runs it, and the
+    /// agent connects as `external.user`. Setting a key that does not apply to the chosen mode is an error.
     pub mode: Mode,
-    /// The folder with `initdb` and `postgres`, or for an external server with `pg_dump`. Unset: the agent searches the usual locations.
+    /// The folder that contains `initdb` and `postgres`. For an external server, the folder that contains `pg_dump`.
+    /// Unset: the agent searches the usual locations.
     pub bin_dir: Option<PathBuf>,
     /// The absolute path of PostgreSQL's data directory. It must be missing, empty, or created by a Reeve
     /// agent. Required, except for an external server.
@@ -86,24 +89,24 @@ pub struct Postgres {
     /// The memory that PostgreSQL's default settings are sized for. 0: the machine's memory, or the cgroup's
     /// limit.
     pub memory_mb: u64,
-    /// The OS user that PostgreSQL runs as if the agent runs as root. Unset: `postgres`.
+    /// The OS user for PostgreSQL's processes, used when the agent runs as root. Unset: `postgres`.
     pub run_as: Option<String>,
     /// The name of the network in which services use `advertise_host` and `advertise_port`.
     pub network: String,
     /// The DNS name or IP address at which services reach PostgreSQL. For an external server, the default is
     /// `external.host`.
     pub advertise_host: String,
-    /// The port at which services reach PostgreSQL. 0: the same as `port`, or as `external.port`.
+    /// The port at which services reach PostgreSQL. 0: the same as `port`, or `external.port` for an external server.
     pub advertise_port: u16,
     /// Addresses for services in other networks, by network name. At most 8.
     pub networks: BTreeMap<String, NetworkAddress>,
-    /// The address ranges that may connect to a tenant without its own allowlist.
+    /// The address ranges that may connect to a tenant that has no allowlist of its own.
     pub default_cidrs: Vec<Cidr>,
     /// Standbys that you run yourself, outside Reeve.
     pub standbys: StandbyConfig,
     /// Retention of PostgreSQL's log files.
     pub logs: LogRetention,
-    /// The audit of what is done in PostgreSQL itself.
+    /// Audit logging of activity in PostgreSQL itself.
     pub audit: AuditSettings,
 }
 
@@ -129,7 +132,7 @@ pub struct Isolation {
     /// The interval between rounds that also probe connections, 1 s to 1 day. A tenant with an open finding
     /// is probed in every round.
     pub probe_every_s: u64,
-    /// The number of tenants that such a round probes. The others follow in later rounds.
+    /// The number of tenants that are probed every `probe_every_s`. The other tenants follow in later rounds.
     pub probes_per_round: usize,
     /// Your own roles on this server, which the check ignores.
     pub roles: Vec<String>,
@@ -150,8 +153,8 @@ pub struct Isolation {
 pub struct Health {
     /// The interval between rounds of the health check, 1 s to 60 s.
     pub every_s: u64,
-    /// The interval between login probes of a tenant whose roles, database and HBA rules have not changed, 1
-    /// s to 1 day.
+    /// The interval between routine login probes of a tenant, 1 s to 1 day. A tenant is probed sooner if its roles,
+    /// database or HBA rules change.
     pub login_every_s: u64,
     /// The interval between measurements of a database's size and row counts, 1 s to 1 day.
     pub measure_every_s: u64,
@@ -161,8 +164,8 @@ pub struct Health {
     pub databases_per_round: usize,
     /// Exports metrics for each tenant.
     pub tenant_metrics: bool,
-    /// The free space below which a disk is low: an alert is raised, and the group gets no new tenants. 0: a tenth
-    /// of the disk, and at most 10 GB.
+    /// If a disk has less free space than this, an alert is raised and the group gets no new tenants. 0: a tenth of
+    /// the disk, but at most 10 GB.
     pub min_free_disk_mb: u64,
 }
 
@@ -191,9 +194,10 @@ pub struct Transfer {
     /// The port for `reeve tenant import`, `reeve tenant export` and `reeve rollout exec`. It is open on the addresses of
     /// `postgres.listen` or `transfer.listen`, and only while a transfer waits for its client. 0: any free port.
     pub port: u16,
-    /// For an external server: the DNS name or IP address at which those commands reach the agent.
+    /// For an external server: the DNS name or IP address at which clients reach the agent's `transfer.port`.
     pub host: String,
-    /// For an external server: the addresses that the agent listens on for them, separated by commas. `*` means all.
+    /// For an external server: the addresses on which the agent opens `transfer.port`, separated by commas. `*` means
+    /// all.
     pub listen: String,
 }
 
@@ -397,7 +401,7 @@ impl Config {
         if self.postgres.audit.max_spool_mb == 0 {
             return wrong("postgres.audit.max_spool_mb", "must be at least 1MB");
         }
-        // PostgreSQL fills a file up to 10 MB, and the current file is never deleted.
+        // The limit needs some margin: one log file grows up to 10 MB, and the current file is never deleted.
         if (1..20).contains(&self.postgres.logs.max_size_mb) {
             return wrong("postgres.logs.max_size_mb", "must be 0 (no limit) or at least 20MB");
         }

@@ -14,8 +14,11 @@ pub(crate) struct LatestAttempts {
     noted: Notify,
 }
 
-/// Orders the attempts of one operation: forward steps before undo steps, and then by step and attempt. A newer epoch
-/// resets the position, because a registry restored from a snapshot may have lost the operation's progress.
+/// How far an operation had got when an attempt was ordered. Forward steps come before undo steps. Otherwise,
+/// positions compare by step and then by attempt.
+///
+/// A newer epoch resets the position, because a registry that was restored from a snapshot may have lost the
+/// operation's progress.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AttemptPosition {
     epoch: u64,
@@ -42,7 +45,7 @@ impl AttemptPosition {
 }
 
 impl LatestAttempts {
-    /// Records an order. Returns false if the operation is already past it, as for a forward step after a rollback.
+    /// Records an order. Returns false if the order is outdated, such as a forward step that arrives after a rollback.
     pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();
@@ -129,6 +132,6 @@ mod tests {
         let again = key(Direction::Forward, 2, 1);
         assert!(latest.note(&again, 9, false) && latest.is(&again, 9));
         assert!(!latest.note(&key(Direction::Undo, 2, 1), 1, false));
-        assert!(latest.is(&again, 9), "an older epoch's order must not replace it");
+        assert!(latest.is(&again, 9), "an older epoch must not replace the latest attempt");
     }
 }

@@ -1,4 +1,5 @@
-//! Rejects orders from older epochs; persists each group's highest epoch before acting on it.
+//! Rejects orders from older epochs. Each group's highest epoch is written to disk before the agent executes an order
+//! from that epoch.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +25,7 @@ pub enum EpochCheck {
 }
 
 impl Fence {
-    /// Opens the fence of an agent's folder.
+    /// Loads the fence from the agent's data folder.
     pub fn open(folder: &Path) -> io::Result<Fence> {
         let path = folder.join("fence.json");
         // If the file is lost, the next order sets the epoch again.
@@ -48,7 +49,7 @@ impl Fence {
         Ok(EpochCheck::Obey)
     }
 
-    /// The epochs that this agent holds.
+    /// The highest epoch that this agent has seen for each group.
     pub fn held(&self) -> BTreeMap<String, u64> {
         disk::lock(&self.seen).clone()
     }
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_that_cannot_be_written_is_not_obeyed() {
+    fn the_check_fails_if_a_new_epoch_cannot_be_saved() {
         let folder = tempfile::tempdir().unwrap();
         let fence = Fence::open(folder.path()).unwrap();
         std::fs::create_dir(folder.path().join("fence.json")).unwrap();

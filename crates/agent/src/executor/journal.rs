@@ -11,7 +11,7 @@ use reeve_proto::v1::step_key::Direction;
 use reeve_proto::v1::{StepKey, StepReport};
 use serde::{Deserialize, Serialize};
 
-/// Outcomes of operations that the registry may still ask for.
+/// Stores the outcomes of recent steps, in case the registry sends an order again.
 pub struct Journal {
     folder: PathBuf,
     held: Mutex<BTreeMap<String, Vec<JournalEntry>>>,
@@ -40,7 +40,7 @@ struct JournalEntry {
 const OPERATIONS_MAX: usize = 2_000;
 
 impl Journal {
-    /// Opens the journal of an agent's folder.
+    /// Opens the journal in the agent's data folder.
     pub fn open(folder: &Path) -> io::Result<Journal> {
         let folder = folder.join("journal");
         fs::create_dir_all(&folder)?;
@@ -70,7 +70,7 @@ impl Journal {
         Some(recorded.report(key))
     }
 
-    /// The error of the latest earlier attempt at this step that failed, if any.
+    /// If an earlier attempt at this step failed, returns the error of the most recent failure.
     pub fn failed_before(&self, key: &StepKey) -> Option<String> {
         let is_earlier = |r: &&JournalEntry| {
             (r.step, r.direction) == (key.step, key.direction)
@@ -83,8 +83,10 @@ impl Journal {
         Some(format!("attempt {} failed: {}", last.attempt, last.error))
     }
 
-    /// Whether a step of the operation was undone at this epoch or a later one. A step undone at an older epoch runs
-    /// forwards again if the registry was restored from an earlier snapshot.
+    /// Whether a step of the operation was undone in this epoch or a later one.
+    ///
+    /// An undo in an older epoch does not count. The registry may since have been restored from a snapshot taken
+    /// before the undo, and then it runs the operation forwards again.
     pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
         disk::lock(&self.held).get(operation).is_some_and(|tries| tries.iter().any(back))
@@ -95,7 +97,7 @@ impl Journal {
         let Some(key) = &report.key else {
             return Err(io::Error::other("a report needs a key"));
         };
-        // The id becomes a file's name.
+        // Validate the id, because it is used as a file name.
         reeve_domain::OperationId::parse(&key.operation_id).map_err(io::Error::other)?;
         let mut held = disk::lock(&self.held);
         let mut recorded = held.get(&key.operation_id).cloned().unwrap_or_default();

@@ -53,11 +53,11 @@ use crate::steps::kind::{Lock, RunsOn, StepKind, Timeout};
 use crate::steps::tenant_lock::{ReadOnlyGuard, StepEndGuard, TenantLock};
 use crate::steps::{self, Context, backup};
 
-/// Tenants worked on at once.
+/// The maximum number of tenants on which steps run at once.
 const TENANTS_MAX: usize = 64;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const PROBE_MAX: Duration = Duration::from_secs(30);
-/// The pause between checks whether PostgreSQL is back.
+/// The pause between retries while PostgreSQL is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between attempts on a full disk. It is long, because each attempt may use up the last free space.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ pub struct StepExecutor {
     /// The tenants that this agent process has had orders for. The value is true once a step has verified the tenant's
     /// complete removal.
     ordered: Mutex<BTreeMap<TenantId, bool>>,
-    /// Tenants whose isolation a step has verified, and which no round has reported yet.
+    /// Tenants whose isolation a step has verified. They stay here until a round of the isolation check reports them.
     proved: Mutex<BTreeSet<TenantId>>,
 }
 
@@ -107,8 +107,10 @@ impl StepFailure {
         StepFailure::retry("OVERTAKEN", "a newer step of this operation has superseded this one")
     }
 
-    /// How long to pause before retrying within the same attempt, if PostgreSQL is starting, stopping, unreachable or
-    /// full. `None`: the attempt fails, because the error has another cause or a retry may do harm.
+    /// How long to pause before the step is retried within the same attempt. A step is retried if PostgreSQL is
+    /// starting, stopping, unreachable, or out of connections or disk space.
+    ///
+    /// Returns `None` if the error has another cause, or if a retry may do harm. The attempt then fails.
     fn pause(&self, kind: StepKind) -> Option<Duration> {
         if self.outcome != WireOutcome::Retry {
             return None;
@@ -118,9 +120,11 @@ impl StepFailure {
             code if code.starts_with("08") => Some(RETRY_PAUSE),
             // An object was dropped while a query read it.
             UNEXPECTED_RESULT => Some(RETRY_PAUSE),
-            // A probe uses the tenant's own login, whose connection limit its services may exhaust indefinitely.
+            // Too many connections. A probe is not retried: it uses the tenant's own login, and the tenant's services
+            // may keep that login at its connection limit indefinitely.
             "53300" if kind.goal() != Goal::Probe => Some(RETRY_PAUSE),
-            // A tenant's migration file may be what fills the disk, so it is not run repeatedly.
+            // A full disk or an I/O error. A step that runs migration files is not retried, because those files may
+            // be filling the disk.
             "53100" | "58030" if !kind.runs_files(false) => Some(DISK_PAUSE),
             _ => None,
         }
@@ -199,7 +203,8 @@ impl StepExecutor {
                 order.epoch, order.group
             )));
         }
-        // An outcome from another epoch would not count, so the step runs again, which is safe.
+        // The registry would ignore a journaled report from another epoch. In that case, run the step again, which is
+        // safe.
         if let Some(report) = self.journal.recall(key).filter(|report| report.epoch == order.epoch) {
             return Ok(report);
         }
@@ -221,14 +226,16 @@ impl StepExecutor {
             Err(StepFailure::retry("NOT_PRIMARY", why))
         });
         let mut done = report(order, result);
-        // The registry keeps only the last attempt's error.
+        // The registry keeps only the last attempt's error. Copy the earlier error into the proof so that it is not
+        // lost.
         if done.error.is_empty()
             && let Some(before) = self.journal.failed_before(key)
         {
             done.proof.insert(0, before);
         }
         if let Err(error) = retry_write(retry_until, || self.journal.record(&done)).await {
-            // The next attempt checks the actual state again.
+            // It is safe to report a failure even if the step succeeded, because the next attempt checks the actual
+            // state.
             return Ok(report(order, Err(not_saved("the outcome", &error))));
         }
         failpoint::at(kind.name(), key.direction() == Direction::Undo, Failpoint::Journaled).await;
@@ -243,7 +250,8 @@ impl StepExecutor {
         work.await
     }
 
-    /// Runs `work` while no step runs on the tenant. The isolation check does not count it as a change to the tenant.
+    /// Runs `work` while no step runs on the tenant. The isolation check does not count `work` as a change to the
+    /// tenant.
     pub(crate) async fn with_tenant_lock_read_only<T>(
         &self,
         tenant: &TenantId,
@@ -255,8 +263,8 @@ impl StepExecutor {
         work.await
     }
 
-    /// Probes a tenant with its current login, under its lock. Returns `None` if the tenant cannot be probed: it has no
-    /// login or no HBA rules, it is blocked, or it is still moving here.
+    /// Takes the tenant's lock, and probes the tenant's isolation with its current login. Returns `None` if the tenant
+    /// cannot be probed: it has no login or no HBA rules, it is blocked, or it is still moving here.
     pub async fn probe(&self, tenant: &TenantId) -> Option<Result<(), Error>> {
         let logins = self.hosting.desired_logins().checksums();
         let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
@@ -276,7 +284,7 @@ impl StepExecutor {
             let progress = Progress::default();
             let context = self.context(&tenant, Some(&login), &progress);
             let probed = steps::forward(Goal::Probe, &context).await.map(drop);
-            // This probe supersedes what a step verified earlier.
+            // This probe's result replaces the result of any earlier probe step.
             self.proved.lock().remove(&tenant.id);
             probed
         };
@@ -285,16 +293,17 @@ impl StepExecutor {
         let probed = limited.await.unwrap_or_else(timed_out);
         match probed.as_ref().map_err(Error::code) {
             Err(BLOCKED) => None,
-            // It is moving here, and the registry gives its password only to the move's steps.
+            // The tenant is still moving here. Until the move ends, only the move's steps can fetch its password.
             Err("CREDENTIAL") if self.credentials.is_gone(tenant).await == Ok(true) => None,
             _ => Some(probed),
         }
     }
 
-    /// Removes everything that is left of a deleted tenant, as offboarding does, and verifies the removal.
+    /// Removes a deleted tenant's leftovers with the same steps as offboarding, and verifies the removal.
     ///
-    /// It first asks the registry again, since a restored registry may know the tenant. It removes nothing if the
-    /// tenant's roles own objects outside its database, because those would be dropped with the roles.
+    /// First confirms with the registry that the tenant is gone, because a registry that was restored from a snapshot
+    /// may have the tenant again. Removes nothing if the tenant's roles own objects outside the tenant's database,
+    /// because those objects would be dropped with the roles.
     pub async fn reap(&self, tenant: &TenantId) -> Result<Vec<String>, Error> {
         let spec = unplaced(tenant, Slot::A);
         let progress = Progress::default();
@@ -329,7 +338,8 @@ impl StepExecutor {
         self.ordered.lock().clone()
     }
 
-    /// Forgets what steps have done here. Call it once another member may have changed the tenants.
+    /// Forgets which tenants had orders, and which were verified. Call this when another member may have changed the
+    /// tenants.
     pub fn forget_orders(&self) {
         self.ordered.lock().clear();
         self.proved.lock().clear();
@@ -362,8 +372,8 @@ impl StepExecutor {
         wait_until_due(order).await;
 
         let lock = kind.lock(order.input.as_ref());
-        // An erasure does not show that the tenant is hosted here. It also runs on groups that merely have access to
-        // one of the tenant's backup stores.
+        // An order to erase a tenant does not imply that the tenant is hosted here. Erasure also runs on groups that
+        // merely have access to one of the tenant's backup stores.
         if lock == Lock::Tenant && kind.goal() != Goal::EraseTenant {
             self.ordered.lock().insert(tenant.id.clone(), false);
         }
@@ -426,7 +436,8 @@ impl StepExecutor {
         match goal {
             // Without this entry, the tenant would count as missing here until the registry reports it as deleted.
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
-            // After a move, or a failed one, the tenant is on another group.
+            // A move drops the roles on the source, or on the target if it fails. Either way, the tenant is on
+            // another group.
             Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
             Goal::CreateRoles | Goal::AdoptDatabase if undo => drop(self.ordered.lock().remove(tenant)),
             Goal::Probe if !undo => drop(self.proved.lock().insert(tenant.clone())),
@@ -443,8 +454,8 @@ impl StepExecutor {
         StepFailure::superseded()
     }
 
-    /// Runs a step. Within its timeout, waits for a PostgreSQL that is down, starting or full, without using up an
-    /// attempt.
+    /// Runs a step. While PostgreSQL is down, starting, or out of connections or disk space, retries the step until
+    /// shortly before its timeout. These retries all belong to the same attempt.
     async fn run_with_retries(
         &self,
         kind: StepKind,
@@ -553,7 +564,7 @@ impl StepExecutor {
         Ok(outcome)
     }
 
-    /// The tenant's files from the registry, if the step runs files and the channel was pushed.
+    /// Fetches the tenant's migration files, if the step needs them and the channel was pushed to the registry.
     async fn pushed_channel(
         &self,
         kind: StepKind,
@@ -594,7 +605,8 @@ fn not_saved(what: &str, error: &io::Error) -> StepFailure {
     StepFailure::retry("AGENT_DISK", format!("{what} cannot be written to the agent's disk: {error}"))
 }
 
-/// Waits for the order's `not_before`, which is by the registry's clock. A retry is sent a little before it is due.
+/// Waits until the order's `not_before`, because the registry sends a retry a little before it is due. That time comes
+/// from the registry's clock.
 async fn wait_until_due(order: &StepOrder) {
     let Some(due) = &order.not_before else {
         return;
@@ -606,7 +618,7 @@ async fn wait_until_due(order: &StepOrder) {
 }
 
 fn spec(order: &StepOrder) -> Result<TenantSpec, StepFailure> {
-    let wire = order.tenant.as_ref().ok_or_else(|| StepFailure::failed("BAD_ORDER", "it names no tenant"))?;
+    let wire = order.tenant.as_ref().ok_or_else(|| StepFailure::failed("BAD_ORDER", "no tenant is given"))?;
     let id = TenantId::parse(&wire.tenant_id).map_err(|e| StepFailure::failed("BAD_ORDER", e))?;
     let allowlist = wire.allowlist_cidrs.iter().map(|c| Cidr::parse(c)).collect::<Result<Vec<_>, _>>();
     Ok(TenantSpec {
@@ -639,7 +651,7 @@ fn unplaced(tenant: &TenantId, active_slot: Slot) -> TenantSpec {
     }
 }
 
-/// The report for an order whose step this agent does not know.
+/// Builds the failure report for an order with a step that this agent does not recognize.
 pub(crate) fn rejected(order: &StepOrder, error: Error) -> StepReport {
     report(order, Err(error.into()))
 }
@@ -678,7 +690,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transient_errors_are_retried_unless_that_does_harm() {
+    fn transient_errors_are_retried_unless_a_retry_may_do_harm() {
         let pause = |code, step| StepFailure::retry(code, "no").pause(StepKind::parse(step).unwrap());
         for code in ["CONNECTION", "08006", "57P03", "53300"] {
             assert_eq!(pause(code, "migrate"), Some(RETRY_PAUSE), "{code}");

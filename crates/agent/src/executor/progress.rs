@@ -1,4 +1,4 @@
-//! Tracks the progress of running attempts, for heartbeats to report.
+//! Tracks the progress of running attempts, so that the agent can report it in heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ fn id_of(key: &StepKey) -> AttemptId {
     (key.operation_id.clone(), key.step, key.attempt, key.direction)
 }
 
-/// The attempts that heartbeats list.
+/// The progress of each attempt that the agent reports in its heartbeats.
 #[derive(Default)]
 pub struct ProgressBoard(Mutex<BTreeMap<AttemptId, Progress>>);
 

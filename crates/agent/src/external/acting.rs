@@ -1,8 +1,10 @@
-//! Decides whether this agent acts. The acting agent changes the external server, and the others are spares. An agent
-//! acts while the registry names it as the leader and it holds the group's lock on the server.
+//! Decides whether this agent is the acting agent, which is the only agent that may change the external server. The
+//! group's other agents are spares. An agent acts while the registry names it as the leader and it holds the group's
+//! lock on the server.
 //!
-//! The lock is kept while the registry is unreachable. Once lost, it is retaken only after a new answer from the
-//! registry, because another agent may have been named meanwhile.
+//! The agent keeps the lock while the registry is unreachable. If the agent loses the lock, it waits for a new
+//! response from the registry before taking the lock again, because the registry may have chosen another leader
+//! meanwhile.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,7 +35,8 @@ pub(super) async fn run(external: External) {
         }
         *shared.cannot_act.lock() = failure;
         let Ok(lock) = begun else {
-            // Have the monitor check now. If the password has changed, it notices that and stops these attempts.
+            // Ask the monitor to check the server now. If the account's password has changed, the monitor reports a
+            // problem, and `wait_until_named` then holds back further attempts.
             shared.check_now.notify_one();
             sleep(RETRY_PAUSE).await;
             continue;
@@ -74,24 +77,25 @@ async fn wait_until_named(external: &External) -> u64 {
     }
 }
 
-/// Takes the lock, and reads what another agent may have changed.
+/// Takes the lock, and reloads the state that another agent may have changed.
 async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
     let (server, admission) = (external.server(), external.admission());
     admission.fetch_unless(|_| false).await?;
     server.close_idle_sessions();
-    // Check this before creating anything, so that an empty server is not mistaken for the group's.
+    // A group with tenants must already have claimed its server. Check the claim before creating anything, so that an
+    // empty server is not mistaken for the group's server.
     if admission.has_tenants() && !in_time(shared::has_claim(external.observer())).await? {
         return Err(another_server());
     }
     let lock = in_time(Lock::take(server, epoch)).await?;
     in_time(shared::claim(server)).await?;
     in_time(external.desired_logins().take_from_catalog(server)).await?;
-    // A standby that the provider has promoted may lack the last changes.
+    // Apply the `CONNECT` privileges again, because a standby that the provider has promoted may lack the last changes.
     in_time(admission.enforce()).await?;
     Ok(lock)
 }
 
-/// Returns why the lock was lost.
+/// Waits until the lock is lost, and returns the reason.
 async fn hold(lock: &Lock) -> String {
     loop {
         sleep(CHECK_EVERY).await;
@@ -101,12 +105,12 @@ async fn hold(lock: &Lock) -> String {
     }
 }
 
-/// Returns the reason once this agent must stop acting. Holding the lock is not enough: its session may still be
-/// connected to a former primary.
+/// Waits until this agent must stop acting, and returns the reason. Checking the lock is not enough, because the
+/// session that holds the lock may still be connected to a former primary.
 async fn until_unfit(external: &External, starts: u32) -> String {
     loop {
         if external.0.answer.borrow().topology.leader != external.0.name {
-            return "the registry no longer names it as the leader".to_owned();
+            return "the registry no longer names this agent as the leader".to_owned();
         }
         if let Some(why) = external.problem() {
             return why;

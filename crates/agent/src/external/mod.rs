@@ -1,11 +1,13 @@
-//! Manages a PostgreSQL server that a provider runs, through an account.
+//! Manages an external server, which is a PostgreSQL server that a provider runs. The agent works on it through a
+//! database account.
 //!
 //! ```text
 //! monitor: can the server be used? ──┬─► acting: holds the lock while the registry names this agent ─► mode
 //! sync: reports to the registry ─────┤
 //!                                    └─► admission: grants and revokes CONNECT, ends sessions ◄─ reader
 //! ```
-//! A spare agent runs the same tasks. They only read until it acts.
+//! Only the acting agent changes the server. A spare agent runs the same tasks, but they only read until that agent
+//! takes over.
 
 mod acting;
 mod admission;
@@ -42,7 +44,7 @@ use self::reader::Reader;
 use self::sync::Answer;
 use crate::config::{AdvertisedEndpoint, ExternalSettings};
 
-/// The code with which a login as a tenant fails if the password is right and the tenant is blocked.
+/// The error code of a login that fails because the tenant is blocked, although the password is right.
 pub const BLOCKED: &str = "TENANT_BLOCKED";
 /// The SQLSTATEs for a read-only server, a wrong password, and a login that `pg_hba.conf` refuses.
 const OUTAGE_CODES: [&str; 3] = ["25006", "28P01", "28000"];
@@ -70,9 +72,9 @@ struct Shared {
     answer: watch::Sender<Answer>,
     /// The latest check of the server.
     observation: watch::Sender<Observation>,
-    /// Asks the monitor for a check with a new login.
+    /// Asks the monitor to check the server now, over a new connection.
     check_now: Notify,
-    /// Why this agent does not act although the registry names it.
+    /// Why this agent cannot act although the registry names it as the leader.
     cannot_act: Mutex<Option<String>>,
     is_stopping: AtomicBool,
 }
@@ -146,7 +148,7 @@ impl External {
         observed.or_else(|| self.0.cannot_act.lock().clone())
     }
 
-    /// A server that the agent cannot use counts as down.
+    /// Returns the server's health. A server that the agent cannot use counts as down.
     pub fn health(&self) -> ServerHealth {
         let check = match self.problem() {
             Some(_) => CheckResult::Refused,
@@ -196,12 +198,13 @@ impl External {
         }
     }
 
-    /// Ends all sessions of these logins, which can no longer log in.
+    /// Ends all sessions of these roles. The roles must already be unable to log in.
     pub async fn end_all_of(&self, logins: &[Ident]) -> Result<(), Error> {
         sessions::end_all_of(self.server(), logins).await
     }
 
-    /// Whether a failure with this code was caused by an outage. A tenant's own SQL can raise the same codes.
+    /// Whether a failure with this code was caused by an outage. The code alone proves nothing, because a tenant's own
+    /// SQL can raise the same codes. So this method asks the monitor to check the server.
     pub(crate) async fn is_outage(&self, code: &str, since: Instant) -> bool {
         if !OUTAGE_CODES.contains(&code) {
             return false;
@@ -213,14 +216,15 @@ impl External {
         seen.await.is_ok_and(|seen| is_disturbed(&seen))
     }
 
-    /// Returns once the server's major version differs from the one for which the agent chose its SQL and programs.
+    /// Waits until the server's major version changes. The agent chose its SQL and its client programs for the old
+    /// version.
     pub(crate) async fn upgraded(&self) {
         let (known, mut observations) = (self.server().connector().major, self.0.observation.subscribe());
         // The sender lives as long as `self`.
         let _ = observations.wait_for(|seen| seen.major != known).await;
     }
 
-    /// Stops acting and reports that, so that a spare agent can take over without waiting for a timeout.
+    /// Stops acting and notifies the registry, so that a spare agent can take over without waiting for a timeout.
     pub(crate) async fn stop(&self) {
         self.0.is_stopping.store(true, Ordering::SeqCst);
         self.0.mode.send_replace(Mode::Standby);

@@ -1,9 +1,11 @@
-//! Finds the size of request that an HTTP sink accepts.
+//! Finds out how large a request an HTTP sink accepts.
 //!
-//! The limit halves when a request is too large. After some successes a larger size is tried, so an outage does not
-//! leave a stream slow. Each failed trial lengthens the wait for the next one, so a real limit wastes few requests.
+//! The size limit halves when a request is too large. An outage can lower the limit too, so after some successes the
+//! agent tries a larger size again. Each failed trial lengthens the wait for the next trial, so that few requests are
+//! wasted on a sink that really has a limit.
 
-/// The initial and the largest number of successful requests at the limit before a larger size is tried.
+/// How many requests at the limit must succeed before a larger size is tried. The number starts at the minimum, and
+/// failed trials raise it up to the maximum.
 const GROW_AFTER_MIN: u32 = 4;
 const GROW_AFTER_MAX: u32 = 4_096;
 
@@ -28,7 +30,7 @@ impl BatchSize {
         }
     }
 
-    /// The most bytes in a request with several events.
+    /// The maximum size of a request, in bytes. A request with a single event may exceed it.
     pub(super) fn limit(&self) -> usize {
         self.limit
     }
@@ -38,7 +40,7 @@ impl BatchSize {
         self.proven.is_some_and(|proven| bytes > proven)
     }
 
-    /// Records a success. `was_cut`: the limit kept further events out of the request.
+    /// Records a success. `was_cut` is true if the limit kept further events out of the request.
     pub(super) fn stored(&mut self, bytes: usize, was_cut: bool) {
         self.has_failed = false;
         if self.is_trial(bytes) {
@@ -74,7 +76,7 @@ mod tests {
 
     const BATCH: usize = 512 << 10;
 
-    /// Sends requests to a sink with a limit, and returns how many were refused.
+    /// Simulates a sink that accepts at most `accepted` bytes per request. Returns how many requests it refused.
     fn send(size: &mut BatchSize, requests: usize, accepted: usize) -> usize {
         let refused = (0..requests).filter(|_| {
             let bytes = size.limit().min(BATCH);
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn one_failure_keeps_the_limit_and_it_recovers_soon_after_an_outage() {
+    fn the_limit_ignores_a_single_failure_and_recovers_soon_after_an_outage() {
         let mut size = BatchSize::new();
         size.failed(BATCH);
         assert_eq!(size.limit(), usize::MAX);

@@ -45,12 +45,14 @@ impl Http {
         }
     }
 
-    /// Sends the first events of `rest`. Also returns `Ok` after a failure that calls for a retry with fewer events.
+    /// Sends as many events from the start of `rest` as fit into one request. Returns `Ok` on success, and also if the
+    /// request failed and should be retried at once with fewer events.
     async fn post(&mut self, origin: &Origin, payload: &Payload, rest: &Events) -> Result<(), String> {
         let events = fitting(rest, self.size.limit());
         let body = array(payload, events);
         let (bytes, first, last) = (body.len(), events[0].0, events[events.len() - 1].0);
-        // The id is equal only for equal batches, so that a receiver can use it to drop duplicates.
+        // Two requests have the same id only if they hold the same events, so a receiver can use the id to drop
+        // duplicates.
         let id = format!("{}-{:x}-{:x}-{}", origin.id(first), last.lsn, last.number, events.len());
         let keys: Vec<&[u8]> = self.keys.iter().map(|key| key.as_slice()).collect();
         let Err(error) = self.endpoint.post(&keys, &id, "application/json", body).await else {
@@ -113,7 +115,7 @@ fn array(payload: &Payload, events: &Events) -> Bytes {
     body.into()
 }
 
-/// " of table SCHEMA.TABLE", or nothing for an event about the stream.
+/// Returns " of table SCHEMA.TABLE" for use in an error message, or an empty string if the event has no table.
 fn of_table(event: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Event {

@@ -29,7 +29,7 @@ pub(super) enum Sink {
 }
 
 impl Sink {
-    /// Fails unless every host is allowed. Connects to nothing yet.
+    /// Creates the sink without connecting to it. Fails unless every host in the sink's URL is allowed.
     pub(super) fn new(order: &StreamOrder, allowed_hosts: &[String]) -> Result<Sink, Error> {
         let sink = Sink::open(order, &AllowedHosts::from_rules(allowed_hosts));
         sink.map_err(|why| Error::permanent("SINK", format!("the sink cannot be used: {why}")))
@@ -60,8 +60,8 @@ impl Sink {
         Ok(Sink::Http(Box::new(Http::new(endpoint, keys))))
     }
 
-    /// Returns once the sink has confirmed that it stored every event. Repeat it after an error: it continues after the
-    /// events that were confirmed.
+    /// Returns once the sink has confirmed that it stored every event. After an error, call this again with the same
+    /// payload. The new call skips the events that were already confirmed.
     pub(super) async fn store(&mut self, origin: &Origin, payload: &Payload) -> Result<(), Error> {
         let stored = match self {
             Sink::Http(http) => http.store(origin, payload).await,

@@ -1,7 +1,7 @@
 //! Publishes each event as one message to NATS JetStream, in order, and waits for the stream's acknowledgements.
 //!
-//! Several messages are in flight at once. Each but the first names its predecessor in `Nats-Expected-Last-Msg-Id`, so
-//! the stream rejects all that follow one that it did not store.
+//! Several messages are in flight at once. Every message except the first carries its predecessor's ID in the header
+//! `Nats-Expected-Last-Msg-Id`. So if JetStream fails to store one message, it also rejects all the messages after it.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const IN_FLIGHT_MAX: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Space reserved for headers, which count towards the server's `max_payload`.
 const HEADER_BYTES: usize = 256;
-/// JetStream's error for `Nats-Expected-Last-Msg-Id`.
+/// JetStream's error code when `Nats-Expected-Last-Msg-Id` does not match the last stored message.
 const WRONG_LAST_ID: u32 = 10_070;
 
 pub(in crate::cdc) struct Nats {
@@ -76,7 +76,7 @@ impl Nats {
         }
     }
 
-    /// Publishes some events from `first` on. After an error the connection is closed.
+    /// Publishes a group of events, starting at index `first`. After an error the connection is closed.
     async fn publish(
         &mut self,
         mut session: Session,
@@ -125,7 +125,8 @@ impl Nats {
         for (position, outcome) in outcomes.into_iter().flatten().enumerate() {
             match outcome {
                 Ok(()) => self.stored = Some(events[position].0),
-                // Another publisher came in between, or the predecessor was a duplicate.
+                // The predecessor is not the last stored message: either another publisher wrote in between, or
+                // JetStream dropped the predecessor as a duplicate.
                 Err(rejection) if rejection.err_code == WRONG_LAST_ID && position > 0 => {
                     self.in_flight = position;
                     break;
@@ -141,8 +142,8 @@ impl Nats {
         let client = self.servers.connect().await?;
         let inbox = client.new_inbox();
         let replies = client.subscribe(format!("{inbox}.*")).await;
-        // Send one message at a time to a cluster. It may remember the ID of a pipelined message that it rejected, and
-        // then mistake the retry for a duplicate.
+        // Send one message at a time to a cluster. A cluster may remember the ID of a pipelined message that it
+        // rejected, and then mistake the retry for a duplicate.
         let is_cluster = client.server_info().cluster.is_some();
         Ok(Session {
             replies: replies.map_err(|error| error.to_string())?,
@@ -154,7 +155,7 @@ impl Nats {
     }
 }
 
-/// `None`: the reply is not from JetStream, but from an ordinary subscriber.
+/// Parses JetStream's reply to a message. Returns `None` if the reply came from an ordinary subscriber instead.
 fn outcome_of(reply: &Message, subject: &str) -> Option<Result<(), Rejection>> {
     if reply.status == Some(StatusCode::NO_RESPONDERS) {
         return Some(Err(Rejection {

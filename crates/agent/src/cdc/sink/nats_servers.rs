@@ -1,4 +1,4 @@
-//! Connects to one of a NATS sink's servers, and to the next when that fails.
+//! Connects to one of a NATS sink's servers, and switches to the next server after a failure.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use reeve_storage::sink_tls::Tls;
 use reeve_storage::webhook::resolve;
 use zeroize::Zeroizing;
 
-/// How many servers' errors are shown.
+/// If no server accepts a connection, the message lists at most this many errors.
 const ERRORS_MAX: usize = 3;
 
 pub(super) struct Servers {
@@ -63,7 +63,7 @@ impl Servers {
         self.list[0].path.trim_start_matches('/')
     }
 
-    /// Describes a failure of the server in use, and makes the next one the first to try.
+    /// Returns an error message for a failure of the current server, and moves that server to the end of the list.
     pub(super) fn failed(&mut self, why: &str) -> String {
         let reported = self.server_error.lock().take();
         let reported = reported.map(|error| format!(" ({error})")).unwrap_or_default();
@@ -94,7 +94,8 @@ impl Servers {
         for address in addresses {
             match self.options(to)?.connect(format!("nats://{address}")).await {
                 Ok(client) => return Ok(client),
-                // The error of an address that answered is more useful than that of a closed one.
+                // Keep the earlier error. It may come from an address that answered, which makes it more useful than
+                // an I/O error.
                 Err(error) if failure.is_some() && error.kind() == ConnectErrorKind::Io => {}
                 Err(error) => failure = Some(error),
             }

@@ -29,8 +29,8 @@ pub(super) struct LoginSuccess {
 
 /// Whether the tenant should be probed: it has admission rules and an enabled login.
 ///
-/// On an external server, no login is required. There `logins` comes from the catalog, so it lacks a login that a
-/// failover has lost, and the probe must detect exactly that loss.
+/// On an external server, a tenant is probed even if it has no login in `logins`. That list is read from the catalog
+/// there, so a login that was lost in a failover is missing from it. The probe must detect exactly that loss.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);
@@ -42,8 +42,10 @@ fn loss_of(hosting: &Hosting, tenant: &TenantId) -> Option<Error> {
     hosting.external()?.admission().loss_of(tenant)
 }
 
-/// Probes the login. `None` if the registry returns no password. A rejected password may have been rotated, so the
-/// probe fetches it again and retries, unless a recent fetch did not help.
+/// Probes the login. Returns `None` if the registry returns no password.
+///
+/// A rejected password may have been rotated, so the probe fetches the password again and retries. It skips the retry
+/// if a recent fetch did not help.
 pub(super) async fn probe(
     hosting: &Hosting,
     passwords: &PasswordCache,
@@ -71,7 +73,7 @@ async fn try_once(hosting: &Hosting, tenant: &TenantId, login: &Login) -> Result
     let attempt = async {
         let ending = login.slot.ending();
         let mut session = match hosting.as_tenant(tenant, ending, &login.password).await {
-            // The password is right, and the tenant is closed on purpose.
+            // Count this as a success: the password is right, and the tenant is blocked on purpose.
             Err(error) if error.code() == BLOCKED => {
                 return Ok(LoginSuccess { took: began.elapsed(), schema_version: None });
             }
@@ -100,7 +102,7 @@ async fn schema_version(session: &mut PgConnection) -> Option<u32> {
     u32::try_from(found.ok()??).ok()
 }
 
-/// Why the role was rejected, if that is how the login failed.
+/// Returns why PostgreSQL rejected the role, or `None` if the login failed in another way.
 pub(super) fn rejection(error: &Error) -> Option<Rejection> {
     match error.code() {
         WRONG_PASSWORD => Some(Rejection::WrongPassword),
@@ -115,7 +117,7 @@ pub(super) fn cause(error: &Error) -> (Cause, String) {
     let cause = match code {
         "53300" => Cause::Full,
         "RESTORE_LOST" => Cause::Schema,
-        // The database does not exist, accepts no connections, or the role lacks CONNECT.
+        // The database does not exist or accepts no connections, or the role lacks CONNECT.
         "3D000" | "55000" | "42501" | "TENANT_LOST" => Cause::TurnedAway,
         code if code.starts_with("28") => Cause::TurnedAway,
         _ => Cause::Unreachable,
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_refusal_has_its_cause() {
+    fn error_codes_map_to_the_right_causes() {
         let of = |code| cause(&Error::permanent(code, "no")).0;
         assert_eq!(of("53300"), Cause::Full);
         for code in ["28000", "28P01", "3D000", "42501", "55000"] {

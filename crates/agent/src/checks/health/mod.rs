@@ -3,11 +3,15 @@
 //! ```text
 //! each round: load of all databases ─► a few login probes ─► a few size measurements ─► reported to the registry
 //! ```
-//! PostgreSQL logs every connection, so a tenant is probed only when that can show something new: when its roles,
-//! database or the server's configuration have changed, after a failure, and once per `login_every` in any case.
+//! PostgreSQL logs every connection, so frequent login probes would fill its log. A tenant is therefore probed only:
+//! - after its roles, its database or the server's configuration have changed,
+//! - after a failed probe,
+//! - and once per `login_every` in any case.
 //!
-//! Beyond a thousand tenants, only the load query gets more expensive as tenants are added. Tenants whose last probe
-//! failed go first, and take up to half of a round. A tenant's code never runs with more privileges than the tenant's.
+//! Tenants whose last probe failed go first, and get up to half of a round's probes. Beyond a thousand tenants, only
+//! the query that reads the load gets more expensive as tenants are added.
+//!
+//! These checks never run a tenant's code with more privileges than the tenant has.
 
 mod login_probe;
 mod password_cache;
@@ -37,9 +41,10 @@ use super::isolation::TenantSource;
 use crate::credentials::CredentialSource;
 use crate::hosting::Hosting;
 
-/// Consecutive failures before a tenant is reported as down. A single one may be a restart or a running step.
+/// A tenant is reported as down after this many failed probes in a row. A single failure may be caused by a restart or
+/// a running step.
 const FAILURES_MIN: u32 = 2;
-/// Concurrent login probes or size measurements.
+/// How many login probes or size measurements run at once.
 const CONCURRENCY: usize = 4;
 /// A probe's result stays valid for three passes over all tenants, plus this margin.
 const VALIDITY_MARGIN: Duration = Duration::from_secs(60);
@@ -50,7 +55,7 @@ const ANY_LOGIN_EVERY: Duration = Duration::from_secs(60);
 /// The delay before the first round after a promotion, so that clients can reconnect first.
 const AFTER_PROMOTION: Duration = Duration::from_secs(1);
 
-/// How often rounds run, and how much each checks.
+/// How often rounds run, and how many tenants each round checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
     pub every: Duration,
@@ -58,15 +63,15 @@ pub struct HealthPlan {
     pub login_every: Duration,
     /// The time between measurements of one database.
     pub measure_every: Duration,
-    /// Login probes in one round, including those of failing tenants. With very many tenants a round has more.
+    /// The number of login probes in one round, including retries of failing tenants. On a server with very many
+    /// tenants, a round may exceed this number.
     pub tries: usize,
-    /// Databases measured in one round.
+    /// The number of databases measured in one round.
     pub databases: usize,
 }
 
 impl HealthPlan {
-    /// The minimum number of probes per round, not counting retries, that keeps every tenant's result recent enough for
-    /// the registry.
+    /// How many probes a round needs, not counting retries, so that no tenant's result expires in the registry.
     fn least_tries(&self, tenants: usize) -> usize {
         check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
     }
@@ -80,20 +85,21 @@ impl HealthPlan {
     }
 }
 
-/// What is known of one tenant's database.
+/// The latest probe results and measurements of one tenant's database.
 #[derive(Clone, Debug, Default)]
 pub struct DatabaseHealth {
     /// When the last login probe ended.
     pub tried: Option<Instant>,
     /// When a login last succeeded, or a later round found that nothing had changed since that login.
     last_success: Option<Instant>,
-    /// What a login depends on, as of this round.
+    /// A summary of everything that a login depends on, such as the roles and the credential version. Updated each
+    /// round.
     login_state: String,
     /// `login_state` as of the last successful login. Unset when another probe is due.
     verified_state: Option<String>,
     /// Whether the size and row counts are recent enough.
     is_measured: bool,
-    /// The schema version, or why logins fail. A failure counts only after `FAILURES_MIN` in a row.
+    /// The schema version, or the reason why logins fail. An error is set only after `FAILURES_MIN` failures in a row.
     pub verdict: Option<Result<Option<u32>, (Cause, String)>>,
     failures: u32,
     /// When the last probe began, even if it gave no result.
@@ -111,7 +117,7 @@ impl DatabaseHealth {
         }
     }
 
-    /// Whether nothing that a login depends on has changed since the last successful one.
+    /// Whether `login_state` is unchanged since the last successful login.
     fn is_verified(&self) -> bool {
         self.verified_state.as_ref() == Some(&self.login_state)
     }
@@ -199,7 +205,7 @@ impl HealthChecker {
         self.plan.valid_for(self.results.lock().len(), *self.took.lock())
     }
 
-    /// Returns once a round has ended since the last call. It supports only one caller.
+    /// Waits until a round has ended since the last call. Only one task may call this method.
     pub async fn news(&self) {
         self.news.notified().await;
     }
@@ -235,7 +241,8 @@ impl HealthChecker {
         match statistics::load_of_all(self.hosting.server()).await {
             Ok(loads) => {
                 let mut results = self.results.lock();
-                // A database that was dropped has no row, and must be probed.
+                // A dropped database has no row in `loads`. Clear every state first, so that its tenant counts as
+                // changed and is probed.
                 results.values_mut().for_each(|health| health.login_state.clear());
                 for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
                     let credential = self.tenants.credential_version(&id);
@@ -282,13 +289,15 @@ impl HealthChecker {
                 health.note(verdict.map_err(|error| login_probe::cause(&error)));
             }
         }
-        // No catalog change explains this failure, so it may affect every tenant. Probe them all again.
+        // A login failed although nothing in the catalog had changed. The cause may affect every tenant, so probe
+        // them all again.
         if is_unexplained {
             results.values_mut().for_each(|health| health.verified_state = None);
         }
     }
 
-    /// Forgets the schema version of each tenant that a step has touched since `since`, because it may be outdated.
+    /// Forgets the schema version of each tenant that a step has touched after `since`. The step may have changed the
+    /// version.
     fn forget_versions(&self, since: Instant) {
         let touched = self.tenants.touched_since(since);
         let mut results = self.results.lock();
@@ -301,7 +310,7 @@ impl HealthChecker {
         }
     }
 
-    /// Chooses this round's tenants among those that are served here.
+    /// Chooses which of the tenants on this server to probe in this round.
     fn chosen(&self, schedule: &mut HealthSchedule, known: &BTreeSet<TenantId>) -> BTreeSet<TenantId> {
         let logins = self.hosting.desired_logins().checksums();
         let served: BTreeSet<TenantId> = known
@@ -314,8 +323,8 @@ impl HealthChecker {
         for tenant in &served {
             results.entry(tenant.clone()).or_default();
         }
-        // Pick routine probes among verified tenants only. They are meant to reveal a fault that affects all tenants,
-        // and a tenant that already fails cannot do that.
+        // Only verified tenants get routine probes. These probes are meant to reveal a fault that affects all
+        // tenants, and probing a tenant that already fails would reveal nothing new.
         let is_verified = |id: &TenantId| results.get(id).is_some_and(DatabaseHealth::is_verified);
         let (verified, mut due): (BTreeSet<_>, BTreeSet<_>) = served.iter().cloned().partition(is_verified);
         let count = u32::try_from(verified.len()).unwrap_or(u32::MAX);
@@ -378,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn two_failures_mark_a_tenant_down_and_one_success_clears_that() {
+    fn a_tenant_is_down_after_two_failures_and_up_after_one_success() {
         let mut health = DatabaseHealth::default();
         let failure = || Err((Cause::TurnedAway, "28P01".to_owned()));
         let success =

@@ -1,6 +1,7 @@
 //! Caches the passwords for login probes until the tenant leaves or its credential version changes.
 //!
-//! A rejected password stays cached too: each fetch writes an audit record, and probes must not flood the audit log.
+//! Even a password that PostgreSQL rejects stays cached. Each fetch writes an audit record, so fetching the password
+//! for every probe would flood the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ impl PasswordCache {
         PasswordCache { source, tenants, held: Mutex::default() }
     }
 
-    /// Drops the passwords of tenants that are not in `known`, and those whose credential version has changed.
+    /// Drops a tenant's password if the tenant is not in `known`, or if its credential version has changed.
     pub(super) fn keep_only(&self, known: &BTreeSet<TenantId>) {
         let is_in_force =
             |id: &TenantId, cached: &CachedPassword| self.tenants.credential_version(id) == cached.version;

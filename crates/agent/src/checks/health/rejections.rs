@@ -1,7 +1,8 @@
-//! Distinguishes a login that the provider's failover has lost from one that was changed on the running server.
+//! Decides why a tenant's login is rejected: it was either lost in the provider's failover, or changed on the running
+//! server.
 //!
-//! An asynchronous replica may lack the last rotation. The tenant's login is then rejected at the first probe after
-//! the failover.
+//! An asynchronous replica may lack the last password rotation. If that replica is promoted, it rejects the tenant's
+//! login at the first probe after the failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,16 +21,17 @@ pub(super) enum Rejection {
 /// How a login came to be rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokenLogin {
-    /// It worked until the server restarted or failed over, or its password was wrong when this agent first tried it.
+    /// Either the login worked until the server restarted or failed over, or its password was already wrong at this
+    /// agent's first probe.
     Lost,
-    /// Its password was changed while the server ran.
+    /// The password was changed while the server was running.
     Changed,
 }
 
-/// What the login probes of this agent process have seen.
+/// Tracks which logins PostgreSQL has accepted or rejected since this agent process started.
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    /// For each tenant, the server's start count at its last probe, and its consecutive rejections so far.
+    /// For each tenant: the server's start count at the last probe, and the number of consecutive rejections.
     last: BTreeMap<TenantId, (u32, u32)>,
     broken: BTreeMap<TenantId, BrokenLogin>,
 }
@@ -40,7 +42,7 @@ impl Rejections {
         self.broken.remove(tenant);
     }
 
-    /// Records a rejection. `starts` is the server's start count.
+    /// Records a rejection. `starts` counts how often the server has started or failed over.
     ///
     /// A login that was already rejected before the restart does not count as lost: an operator may have disabled it.
     /// A single earlier rejection is ignored, since a probe can reach the new server before the agent notices the

@@ -1,4 +1,5 @@
-//! Chooses the tenants to probe. Recent failures take up to half of a round, and the rest are chosen round-robin.
+//! Chooses the tenants to probe. Tenants that failed recently get up to half of a round's probes. The other tenants
+//! are chosen round-robin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,14 +10,14 @@ use tokio::time::Instant;
 
 use super::{DatabaseHealth, FAILURES_MIN};
 
-/// The round-robin positions that last from one round to the next.
+/// The round-robin positions that are kept from one round to the next.
 #[derive(Debug, Default)]
 pub struct HealthSchedule {
     /// When the last round began.
     pub(super) began: Option<Instant>,
     tries: RoundRobin,
     pub(super) sizes: RoundRobin,
-    /// Routine login probes, of tenants for which nothing has changed.
+    /// Schedules the routine login probes of tenants for which nothing has changed.
     pub(super) logins: PeriodicSchedule,
     pub(super) measurements: PeriodicSchedule,
 }
@@ -25,12 +26,12 @@ pub struct HealthSchedule {
 #[derive(Debug, Default)]
 pub(super) struct PeriodicSchedule {
     round_robin: RoundRobin,
-    /// The remainder of the last division, in tenant-milliseconds.
+    /// The fraction of a tenant that the last round could not pick. It carries over, in tenant-milliseconds.
     credit: u128,
 }
 
 impl PeriodicSchedule {
-    /// The tenants that are due in a round that runs every `every`.
+    /// Returns the tenants that are due in this round. `every` is the time between rounds.
     pub(super) fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
@@ -46,8 +47,8 @@ impl PeriodicSchedule {
 }
 
 impl HealthSchedule {
-    /// Chooses `many` of the candidates, up to half of them recent failures. It always chooses at least `least` other
-    /// tenants, even if the total then exceeds `many`.
+    /// Chooses `many` of the candidates. Up to half of them are tenants that failed recently. In addition to those
+    /// tenants, at least `least` others are chosen, even if the total then exceeds `many`.
     pub(super) fn tries(
         &mut self,
         results: &BTreeMap<TenantId, DatabaseHealth>,
@@ -63,8 +64,8 @@ impl HealthSchedule {
     }
 }
 
-/// The failing tenants to probe again. Unconfirmed failures come first, since they are not reported until confirmed.
-/// The rest are ordered by how long they have waited.
+/// Returns the failing tenants to probe again. Tenants that have failed only once come first, because a failure is not
+/// reported until a second probe confirms it. The rest are ordered by how long they have waited.
 fn recent_failures(
     results: &BTreeMap<TenantId, DatabaseHealth>,
     candidates: &BTreeSet<TenantId>,
@@ -146,7 +147,8 @@ mod tests {
     #[test]
     fn probes_without_a_result_do_not_starve_other_retries() {
         let mut fixture = Fixture::of(40);
-        // All have failed once. Steps are running on half of them, so their next probes give no result.
+        // All tenants have failed once. Steps are running on half of them, so the next probes of that half give no
+        // result.
         let (busy, others): (BTreeSet<_>, BTreeSet<_>) = {
             let mut all = fixture.all.iter().cloned();
             (all.by_ref().take(20).collect(), all.collect())

@@ -5,7 +5,7 @@
 //! the schedule ─► pages, then amcheck ─────┼─► Results (a file) ─► the registry's leader, /metrics
 //! requests ─────► the same ────────────────┘
 //! ```
-//! Requests have their own worker, so that they do not wait for the scheduled check of a large database.
+//! Requested checks have their own worker, so that they do not wait for the scheduled check of a large database.
 
 mod results;
 
@@ -31,13 +31,14 @@ use self::results::{Identity, Lane, Observed, Results};
 use crate::hosting::Hosting;
 
 const FILE: &str = "integrity.json";
-/// A crash of PostgreSQL resets its counters, so they are read often.
+/// How often the checksum failure counters are read. The interval is short because a crash of PostgreSQL resets them.
 const POLL_EVERY: Duration = Duration::from_secs(2);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(15);
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Each database, the time of its last checksum failure, and whether this is a standby. The shared catalogs have OID 0.
+/// Lists each database with the time of its last checksum failure, and whether the server is a standby. The row with
+/// OID 0 is for the shared catalogs.
 const FAILURES: &str = "SELECT coalesce(datname::text, ''), datid::bigint, \
     (extract(epoch FROM checksum_last_failure) * 1000000)::bigint, pg_is_in_recovery() FROM pg_stat_database";
 
@@ -55,8 +56,10 @@ pub struct IntegrityPlan {
 pub struct IntegrityChecker(Option<Checker>);
 
 impl IntegrityChecker {
-    /// Starts the tasks, which run as long as the agent does. An external server's files are out of reach, so for it
-    /// nothing is reported, and the registry shows its databases as not checked.
+    /// Starts the tasks, which run as long as the agent does.
+    ///
+    /// For an external server no task starts, because the agent cannot read the server's files. The registry then
+    /// shows the databases as not checked.
     pub fn start(
         hosting: impl Into<Hosting>,
         api: Api,
@@ -67,7 +70,7 @@ impl IntegrityChecker {
         IntegrityChecker(host.map(|host| Checker::start(host, api, plan, data_dir)))
     }
 
-    /// What is known of each database.
+    /// Returns the latest results for each database.
     pub fn report(&self) -> v1::IntegrityReport {
         self.0.as_ref().map(Checker::report).unwrap_or_default()
     }
@@ -98,7 +101,7 @@ impl Checker {
         self.results.lock().report(now_ms())
     }
 
-    /// Follows PostgreSQL's databases and counters, and saves the results.
+    /// Polls the list of databases and their checksum failures, and saves the results whenever they change.
     async fn watch(self, path: Arc<Path>) {
         let mut saved = None;
         loop {
@@ -179,7 +182,8 @@ impl Checker {
     }
 }
 
-/// Returns the tenants' databases and [`SERVER`] by name, and the names of all other databases by identity.
+/// Returns two maps. The first has an entry for each tenant's database and for [`SERVER`]. The second maps the
+/// identity of every other database to its name.
 async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
     let rows: Vec<(String, i64, Option<i64>, bool)> =
         sqlx::query_as(FAILURES).fetch_all(host.server()).await?;

@@ -1,4 +1,4 @@
-//! Keeps each database's integrity results, and picks the next one to check.
+//! Keeps each database's integrity results, and picks the next database to check.
 //! Times are milliseconds since the Unix epoch.
 
 use std::collections::BTreeMap;
@@ -14,29 +14,30 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 const FORMAT: u32 = 1;
-/// The delay before a new database's first check, since it is still being migrated or loaded.
+/// The delay before a new database's first check. The delay leaves time to migrate or load the database.
 const FIRST_CHECK_MS: u64 = 60_000;
-/// The pause after a failed check. It doubles with each further one, up to the interval.
+/// The pause after a failed check. It doubles with each further failure, up to the regular interval between checks.
 const RETRY_MS: u64 = 60_000;
 const OVERDUE_MIN_MS: u64 = 3_600_000;
 
-/// The two workers.
+/// Which of the two workers runs a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     Scheduled,
     Urgent,
 }
 
-/// A database's OID and the inode of its folder. It changes with a restore and with a new clone.
+/// A database's OID and the inode of its folder. The identity changes when the database is restored, or when the
+/// member is cloned again.
 pub(super) type Identity = (i64, u64);
 
-/// A database as PostgreSQL shows it.
+/// The current state of a database, as read from PostgreSQL.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observed {
     pub identity: Identity,
-    /// When PostgreSQL last read a page with a wrong checksum, in microseconds. `None` again after a crash.
+    /// When PostgreSQL last read a page with a wrong checksum, in microseconds. A crash resets it to `None`.
     pub last_failure: Option<i64>,
-    /// It is a tenant's database on a primary.
+    /// Whether `amcheck` can run. It runs only in a tenant's database on a primary.
     pub can_amcheck: bool,
 }
 
@@ -62,7 +63,7 @@ pub(super) struct Results {
     /// The results file was lost, and the registry has not yet sent back the damage that it has on record.
     #[serde(default)]
     is_incomplete: bool,
-    /// The names of the databases that count as [`SERVER`].
+    /// The names of the databases that are reported together under the name [`SERVER`].
     #[serde(skip)]
     others: BTreeMap<Identity, String>,
     #[serde(skip)]
@@ -81,13 +82,13 @@ struct Record {
     checked: Option<u64>,
     has_amcheck: bool,
     damage: Option<String>,
-    /// Only `amcheck` sees this damage, so a standby's check cannot clear it.
+    /// Only `amcheck` can detect this damage. A standby does not run `amcheck`, so its checks cannot clear the damage.
     needs_amcheck: bool,
     last_failure: Option<i64>,
     /// Set while an urgent check is pending. The value is whether a clean result clears the damage.
     wanted: Option<bool>,
     error: Option<String>,
-    /// Failed checks in a row, and when the last one ended.
+    /// How many checks in a row have failed, and when the last of them ended.
     failures: (u32, u64),
     #[serde(skip)]
     is_urgent_running: bool,
@@ -96,8 +97,10 @@ struct Record {
     serial: u64,
 }
 
-/// A damaged database that a restore has replaced, and kept under another name. It accepts no connections, so a new
-/// check could neither find its missing files nor run `amcheck`. That is why its damage is remembered.
+/// A damaged database that a restore has replaced, but that still exists under another name.
+///
+/// Its damage must be remembered, because a new check might not find it again. The database accepts no connections,
+/// and a check needs a connection to find missing files and to run `amcheck`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Replaced {
     identity: Identity,
@@ -107,8 +110,8 @@ struct Replaced {
 }
 
 impl Results {
-    /// Loads the results. Without a usable file every database is "not checked", and a member that `has_data` must get
-    /// its known damage back from the registry.
+    /// Loads the results. If the file is missing or unusable, every database counts as "not checked". If the member
+    /// already `has_data` in that case, it must get the list of known damage back from the registry.
     pub(super) fn load(path: &Path, every: Duration, has_data: bool) -> Results {
         let saved = std::fs::read(path).ok().and_then(|bytes| {
             let saved = serde_json::from_slice::<Results>(&bytes).ok();
@@ -125,7 +128,8 @@ impl Results {
         }
     }
 
-    /// If true, do not report yet: that would clear damage that only the registry still has on record.
+    /// Whether the results still lack the damage that the registry has on record. While they do, the agent must not
+    /// send a report, because the report would clear that damage in the registry.
     pub(super) fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
@@ -161,8 +165,8 @@ impl Results {
         self.version
     }
 
-    /// Takes note of new, replaced and dropped databases, and of failed reads. `others` has the names of the databases
-    /// that count as [`SERVER`].
+    /// Records new, replaced and dropped databases, and checksum failures. `others` has the names of the databases
+    /// that are reported under [`SERVER`].
     pub(super) fn observe(
         &mut self,
         databases: BTreeMap<String, Observed>,
@@ -189,7 +193,7 @@ impl Results {
             let is_new = !self.databases.contains_key(&name);
             let record = self.databases.entry(name).or_default();
             if is_new || record.identity != seen.identity {
-                // A restore that is undone brings the damage back.
+                // If a restore is undone, the replaced database is live again, and its recorded damage applies again.
                 let back = gone.extract_if(.., |one| one.identity == seen.identity).next();
                 let needs_amcheck = back.as_ref().is_some_and(|one| one.needs_amcheck);
                 let damage = back.map(|one| one.damage).or(record.damage.take());
@@ -330,7 +334,7 @@ mod tests {
 
     const DAY_MS: u64 = 86_400_000;
 
-    /// Results about one database, which are checked every day.
+    /// The results for a single database that is checked once a day.
     struct Fixture(Results);
 
     impl Fixture {
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn first_check_is_early_later_ones_follow_the_schedule_and_failed_ones_back_off() {
+    fn checks_follow_the_schedule_and_back_off_after_failures() {
         let mut one = Fixture::new();
         assert_eq!(one.at(0).age, None);
         let mut now = 0;
@@ -497,7 +501,7 @@ mod tests {
         one.run_requested(clean(false));
         assert_eq!(one.at(0).damage, "index a fails amcheck");
 
-        // A new clone is checked at once.
+        // After the member is cloned again, the damaged database is checked at once.
         one.observe(2, None);
         assert_eq!((one.at(0).age, one.at(0).pending), (None, true));
         one.run(Lane::Urgent, 0, clean(false));

@@ -1,4 +1,4 @@
-//! Tracks which rounds were reported to the registry, and which of their findings it accepted.
+//! Tracks which rounds of isolation checks were reported to the registry, and which findings the registry accepted.
 //!
 //! A finding that the registry rejected, or that was left out of a report, counts as unreported.
 
@@ -10,16 +10,17 @@ use tokio::time::Instant;
 
 use super::RoundResult;
 
-/// The most rounds that wait for the registry. The oldest are dropped first.
+/// The maximum number of unacknowledged rounds. Beyond it, the oldest rounds are dropped.
 const PENDING_MAX: usize = 32;
 
-/// The rounds that wait for the registry, and what it has accepted of earlier ones.
+/// The rounds that the registry has not acknowledged yet, and the findings that it last accepted.
 #[derive(Default)]
 pub(super) struct DeliveryState {
-    /// Not acknowledged yet, oldest first.
+    /// The unacknowledged rounds, oldest first.
     pending: VecDeque<RoundResult>,
     accepted: BTreeSet<ObservedFinding>,
-    /// When each database was last checked in an accepted round that omitted none of its findings.
+    /// When each database was last checked. A check counts only if the registry accepted the round, and the report
+    /// included all of that database's findings.
     last_checked: BTreeMap<TenantId, Instant>,
 }
 
@@ -37,7 +38,8 @@ impl DeliveryState {
         self.pending.front()
     }
 
-    /// Removes this round and all earlier ones from the queue. `accepted`: the registry has stored this round.
+    /// Removes round `number` and all earlier rounds from the queue. `accepted` is true if the registry has stored
+    /// round `number`.
     pub(super) fn acknowledge(&mut self, number: u64, accepted: bool) {
         while let Some(round) = self.pending.pop_front_if(|round| round.number <= number) {
             if accepted && round.number == number {
@@ -65,7 +67,7 @@ impl DeliveryState {
         self.last_checked.retain(|tenant, _| known.contains(tenant));
     }
 
-    /// When each database was last checked with all its findings accepted.
+    /// When each database was last checked. A check counts only if the registry accepted all of its findings.
     pub(super) fn last_checked(&self) -> &BTreeMap<TenantId, Instant> {
         &self.last_checked
     }

@@ -31,9 +31,10 @@ use self::rules::{check, check_database};
 use crate::hosting::Hosting;
 use crate::unlisted::UnlistedCheck;
 
-/// The most findings of one rule about one tenant. More would crowd out other tenants' findings.
+/// The maximum number of findings per rule and tenant. Without a limit, one tenant's findings could fill the report.
 const ALIKE_MAX: usize = 10;
-/// The higher limit for foreign databases: an operator needs the name of each, to close it or allow it.
+/// Replaces `ALIKE_MAX` for findings about foreign databases. It is higher because an operator needs each database's
+/// name in order to close or allow that database.
 const FOREIGN_DATABASES_MAX: usize = 100;
 
 /// Which tenants this server hosts, and which of them a step is working on.
@@ -56,14 +57,14 @@ pub trait TenantSource: Send + Sync {
         None
     }
 
-    /// The tenants that a step has worked on since that time. A check may have seen them half changed.
+    /// The tenants that a step has worked on after `since`. A check may have seen them in the middle of a change.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
 }
 
 /// The result of one round.
 #[derive(Clone, Debug)]
 pub struct RoundResult {
-    /// Counts the rounds of this process.
+    /// The round's serial number within this agent process.
     pub number: u64,
     pub ended: Instant,
     pub took: Duration,
@@ -71,18 +72,20 @@ pub struct RoundResult {
     pub scope: CheckCoverage,
 }
 
-/// How often rounds run, how much each checks, and which findings are repaired.
+/// How often rounds run, how many databases each round checks, and which findings are repaired.
 #[derive(Clone, Debug)]
 pub struct IsolationPlan {
     pub every: Duration,
-    /// Databases checked in one round; the others follow in later rounds. With very many tenants a round checks more.
+    /// The number of databases checked in one round. The other databases follow in later rounds. On a server with very
+    /// many tenants, a round may exceed this number.
     pub databases: usize,
     pub allowed: AllowedObjects,
-    /// How many tenants a probing round probes.
+    /// How many tenants are probed in each round of probes.
     pub probes: usize,
-    /// The time between probing rounds. Each probe writes about 70 lines to PostgreSQL's log.
+    /// The time between rounds of probes. Each probe writes about 70 lines to PostgreSQL's log.
     pub probe_every: Duration,
-    /// For how long a deleted tenant's leftovers are reported before they are removed. `None`: they stay.
+    /// How long the agent reports a deleted tenant's leftovers before it removes them. With `None`, it never removes
+    /// them.
     pub reap_after: Option<Duration>,
     pub repair: BTreeSet<Rule>,
 }
@@ -131,7 +134,7 @@ impl IsolationChecker {
         }
     }
 
-    /// Also checks that the registry lists each replaced database on the server.
+    /// Adds a check that every replaced database on the server is listed in the registry.
     pub fn with_registry(mut self, api: Api) -> IsolationChecker {
         self.registry = Some(api);
         self
@@ -158,18 +161,19 @@ impl IsolationChecker {
         self.state.lock().delivery.next().cloned()
     }
 
-    /// Acknowledges this round and all before it. `accepted`: the registry has stored the findings.
+    /// Marks round `number` and all earlier rounds as acknowledged. `accepted` is true if the registry has stored the
+    /// findings.
     pub fn acknowledged(&self, number: u64, accepted: bool) {
         self.state.lock().delivery.acknowledge(number, accepted);
         self.news.notify_waiters();
     }
 
-    /// The findings of the last round that the registry stored. `None` while a round waits for its answer.
+    /// The findings of the last round that the registry stored. `None` while any round is unacknowledged.
     pub fn accepted_findings(&self) -> Option<BTreeSet<ObservedFinding>> {
         self.state.lock().delivery.accepted().cloned()
     }
 
-    /// When each tenant's database was last checked with all its findings accepted by the registry.
+    /// When each tenant's database was last checked. A check counts only if the registry accepted all of its findings.
     pub fn last_checked(&self) -> BTreeMap<TenantId, Instant> {
         self.state.lock().delivery.last_checked().clone()
     }
@@ -179,7 +183,7 @@ impl IsolationChecker {
         self.news.notified().await;
     }
 
-    /// How often rounds run, how much each checks, and which findings are repaired.
+    /// How often rounds run, how many databases each round checks, and which findings are repaired.
     pub fn plan(&self) -> &IsolationPlan {
         &self.plan
     }
@@ -193,7 +197,7 @@ impl IsolationChecker {
         let kept: Vec<String> = kept.collect();
         found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();
-        // A tenant that a step is working on is skipped, since it may be half changed or locked.
+        // Skip tenants that a step is working on. Their databases may be locked, or in the middle of a change.
         let idle = &known - &self.tenants.touched_since(began);
         let server = self.hosting.server();
         if server.is_shared() {
@@ -269,8 +273,11 @@ impl IsolationChecker {
     }
 }
 
-/// Sorts findings by severity. Beyond [`ALIKE_MAX`] findings of one rule and tenant, the rest are replaced by one that
-/// says there are more. Then cuts the list to the length that the registry stores, and returns whether it was cut.
+/// Sorts findings by severity, and cuts the list to the length that the registry stores. Also returns whether the list
+/// was cut.
+///
+/// Before the cut, each rule and tenant keeps at most [`ALIKE_MAX`] findings. The excess findings are replaced by a
+/// single finding that marks the omission.
 fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));
@@ -292,26 +299,28 @@ fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) 
     for (rule, tenant) in more {
         ranked.push((rule.severity(), 0, ObservedFinding::more(rule, tenant)));
     }
-    // Sorting by rank keeps a tenant with many findings from crowding out one with few.
+    // Within a severity, every tenant's first finding sorts before any tenant's second. So a tenant with many
+    // findings cannot crowd out the other tenants.
     ranked.sort();
     let is_long = ranked.len() > OPEN_MAX;
     let kept = ranked.into_iter().take(OPEN_MAX).map(|(_, _, one)| one);
     (kept.collect(), is_long)
 }
 
-/// The state that lasts from one round to the next.
+/// The state that is kept from one round to the next.
 #[derive(Debug, Default)]
 pub struct IsolationSchedule {
     number: u64,
     round_robin: RoundRobin,
     open_server: OpenServerCheck,
     unlisted: UnlistedCheck,
-    /// How often in a row the check of each database has failed.
+    /// The number of consecutive failed checks of each database.
     failures: BTreeMap<TenantId, u32>,
 }
 
 impl IsolationSchedule {
-    /// Counts a failed check. From the third in a row it is a finding, since the database's isolation is unverified.
+    /// Counts a failed check. After three or more failures in a row, returns a finding, because the database's
+    /// isolation is unverified.
     fn unproved(&mut self, tenant: &TenantId, error: &Error) -> Option<ObservedFinding> {
         const TIMES: u32 = 3;
         let times = self.failures.entry(tenant.clone()).or_default();

@@ -1,6 +1,6 @@
 //! Tests whether an external server accepts connections without TLS, or without a password (isolation rule F15).
 //!
-//! An attempt ends when the server asks for the password, so none is sent.
+//! The test never sends a password. Each connection attempt ends when the server asks for the password.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ const WITHOUT_PASSWORD: (&str, &str) = (
     "replace trust with scram-sha-256 in pg_hba.conf; until then any client can log in as any tenant",
 );
 
-/// Remembers when the server last refused every attempt.
-/// The server logs each refusal, so a passed test is rarely repeated.
+/// Remembers when the server last passed the test. The server logs each refused connection, so the agent waits a while
+/// before it repeats a test that has passed.
 #[derive(Debug, Default)]
 pub(super) struct OpenServerCheck {
     /// When the test last passed, and whether it included a tenant's login.
@@ -72,7 +72,7 @@ impl OpenServerCheck {
 }
 
 /// The weaknesses that one response reveals.
-/// A `None` response is a closed connection, as from a proxy that requires TLS.
+/// `None` means that the connection was closed, for example by a proxy that requires TLS.
 fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static str, &'static str)>, Error> {
     let inconclusive = |why: &str| Err(Error::retry("INCONCLUSIVE", format!("F15: the server {why}")));
     match (tls, response) {
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refusal_passes_and_a_full_server_proves_nothing() {
+    fn each_response_is_judged_as_safe_unsafe_or_inconclusive() {
         for (tls, response, expected) in [
             (true, Some(AsksForPassword), Some(vec![])),
             (true, Some(LetIn), Some(vec![WITHOUT_PASSWORD])),

@@ -46,8 +46,8 @@ fn has_capability(server: &Server, name: &str) -> bool {
     }
 }
 
-/// The findings that keep one tenant from becoming active: its own, and those about the server. The cost barely
-/// depends on the number of other tenants.
+/// Returns the findings that prevent one tenant from becoming active. They may be about the tenant or about the whole
+/// server. The cost of this check barely depends on the number of other tenants.
 pub async fn check_tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,
@@ -59,8 +59,8 @@ pub async fn check_tenant(
     Ok(found)
 }
 
-/// Checks a side database, which a restore or move is loading. Returns the findings that would block the tenant once
-/// that database replaces its current one.
+/// Checks a side database, which is a database that a restore or move is loading. Returns the findings that would
+/// block the tenant once the side database replaces the tenant's current database.
 pub async fn check_side_database(
     hosting: &Hosting,
     allowed: &AllowedObjects,
@@ -77,7 +77,7 @@ pub async fn check_side_database(
     Ok(found)
 }
 
-/// Checks inside one of a tenant's databases.
+/// Checks the objects inside one of a tenant's databases.
 pub async fn check_database(
     hosting: &Hosting,
     allowed: &AllowedObjects,

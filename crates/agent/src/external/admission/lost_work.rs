@@ -1,4 +1,4 @@
-//! Notices steps that a failover to a lagging replica has undone, although the registry has recorded them as done.
+//! Detects lost steps. A failover to a lagging replica can undo a step that the registry has already recorded as done.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +22,13 @@ const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
         SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
 
 impl Admission {
-    /// Supplies the signed records. Only they prove that a tenant has left: its absence from the registry's list does
-    /// not, because a restored registry may simply lack the tenant.
+    /// Supplies the registry's signed records, which are the only proof that a tenant has left. A tenant's absence
+    /// from the registry's list is no proof, because a restored registry may simply lack the tenant.
     pub(crate) fn use_records(&self, records: RecordWriter) {
         let _ = self.records.set(records);
     }
 
-    /// The error for a tenant whose creation or last restore a failover has lost.
+    /// Returns an error if the tenant's creation or its last restore was lost in a failover.
     pub(crate) fn loss_of(&self, tenant: &TenantId) -> Option<Error> {
         let mark = self.marks.lock().get(tenant).copied();
         match mark {
@@ -64,8 +64,8 @@ impl Admission {
         self.mark(tenant, Some(Mark::Open)).await.map(drop)
     }
 
-    /// Remembers the swapped-in database, clears any lost restore,
-    /// and applies the tenant's admission to the new database.
+    /// Records that a restore has swapped in the database `oid`. Also clears any record of a lost restore, and opens
+    /// or closes the new database as the tenant's state requires.
     pub(crate) async fn note_swapped(&self, tenant: &TenantId, oid: i64) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         self.swapped_in.lock().insert(tenant.clone(), oid);
@@ -79,12 +79,14 @@ impl Admission {
         Ok(())
     }
 
-    /// Call before a step creates the tenant's database anew.
+    /// Forgets which database was swapped in. Call this before a step recreates the tenant's database, so that the new
+    /// OID is not mistaken for a lost restore.
     pub(crate) fn forget_swap(&self, tenant: &TenantId) {
         self.swapped_in.lock().remove(tenant);
     }
 
-    /// Call when this agent stops acting, because the next acting agent may swap databases without its knowledge.
+    /// Forgets all swaps. Call this when this agent stops acting, because it will not learn of the next acting agent's
+    /// swaps.
     pub(in crate::external) fn forget_swaps(&self) {
         self.swapped_in.lock().clear();
     }
@@ -106,7 +108,8 @@ impl Admission {
                 continue;
             }
             match admission::set(&self.server, &tenant, false).await {
-                // The isolation check reports the privilege that keeps the database open.
+                // Some other privilege keeps the database open. Skip the tenant: the isolation check reports that
+                // privilege.
                 Err(error) if error.is_permanent() => continue,
                 closed => closed?,
             };
@@ -132,7 +135,7 @@ impl Admission {
         let found: Vec<(String, i64)> = found.await?;
         let found: BTreeMap<String, i64> = found.into_iter().collect();
         for (tenant, oid) in expected {
-            // A step may have created the database anew during the query.
+            // Check `swapped_in` again, because a step may have recreated the database during the query.
             let is_expected = self.swapped_in.lock().contains_key(&tenant);
             if is_expected && found.get(tenant.as_str()).is_some_and(|found| *found != oid) {
                 self.set_restore_lost(&tenant, true).await?;

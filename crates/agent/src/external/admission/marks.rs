@@ -1,7 +1,8 @@
-//! Stores on the server whether steps have opened or frozen a tenant, so that the next acting agent can read it.
+//! Reads and writes a tenant's mark, which records whether a step has opened or frozen the tenant. The mark is stored
+//! on the server, so that the next acting agent can read it.
 //!
-//! The mark is the comment on the tenant's migration role. (The comment on its `_ddl` role holds the database's
-//! settings.) The tenant's own logins cannot change it.
+//! The mark is the comment on the tenant's migration role, and the tenant's own logins cannot change that comment.
+//! (The comment on the `_ddl` role is already used for the database's settings.)
 
 use std::collections::BTreeMap;
 
@@ -16,9 +17,9 @@ const ALL: &str = "SELECT left(r.rolname, 14), d.description FROM pg_shdescripti
 /// A tenant without a mark is being created or removed, and is never admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mark {
-    /// Admitted whenever the registry allows it.
+    /// The tenant may connect whenever the registry allows it.
     Open,
-    /// Closed until its move ends or is undone.
+    /// The tenant is moving. Its database is closed until the move ends or is undone.
     Frozen,
 }
 
@@ -48,7 +49,7 @@ pub(super) async fn of(server: &Server, tenant: &TenantId) -> Result<Option<Mark
     Ok(text.as_deref().and_then(Mark::parse))
 }
 
-/// The tenant's roles must exist.
+/// Sets or removes the tenant's mark. The tenant's roles must exist.
 pub(super) async fn set(server: &Server, tenant: &TenantId, mark: Option<Mark>) -> Result<(), Error> {
     let comment = mark.map_or("NULL".to_owned(), |mark| literal(mark.text()));
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();

@@ -1,4 +1,5 @@
-//! Makes `CONNECT` match the registry's list of tenants and the marks that steps have left.
+//! Opens and closes tenants' databases by granting and revoking `CONNECT`. The decision depends on the registry's list
+//! of tenants, and on the mark ("open" or "frozen") that steps have stored for each tenant.
 //!
 //! | The tenant is | Its database is |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | unlisted, and its signed record says that it has moved or was deleted | closed, and no longer marked |
 //! | anything else | left as it is |
 //!
-//! The list may be older than the latest step, but it cannot undo that step, because only steps write marks.
+//! The agent's copy of the list may be older than the latest step. Enforcing an old list cannot undo that step,
+//! because the step's mark still applies, and only steps write marks.
 
 mod lost_work;
 mod marks;
@@ -36,27 +38,29 @@ const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// How often the list is enforced even if unchanged, since the provider's administrators can also grant and revoke.
 const ENFORCE_EVERY: Duration = Duration::from_secs(5);
 
-/// Who may connect to the tenants' databases.
+/// Controls which tenants may connect to their databases.
 pub(crate) struct Admission {
     server: Server,
     api: Api,
-    /// Empty, with version 0, until the registry has answered.
+    /// The registry's list of tenants. It is empty and has version 0 until the first fetch.
     list: watch::Sender<Arc<List>>,
     /// Held during a fetch, so that an older answer never replaces a newer one.
     fetching: tokio::sync::Mutex<()>,
     /// Held while a mark or `CONNECT` is read and changed.
     changing: tokio::sync::Mutex<()>,
     marks: Mutex<BTreeMap<TenantId, Mark>>,
-    /// The tenants that were blocked in the last round. One that is resumed counts as blocked until it is opened.
+    /// The tenants that were blocked in the last round. A resumed tenant counts as blocked until its database is
+    /// opened.
     kept_closed: Mutex<BTreeSet<TenantId>>,
     /// The tenants whose `CONNECT` could not be changed in the last round.
     failing: Mutex<BTreeSet<TenantId>>,
-    /// Frozen tenants that a round has found open. Their move must fail.
+    /// Frozen tenants whose database a round has found open. Their move must fail, because clients could have written
+    /// during the copy.
     reopened: Mutex<BTreeSet<TenantId>>,
     confirmed: AtomicU64,
     /// The OID of each database that this agent has swapped in for a restore. Cleared when another agent may act.
     swapped_in: Mutex<BTreeMap<TenantId, i64>>,
-    /// The tenants whose last restore a failover has lost, as the server records them.
+    /// The tenants whose last restore was lost in a failover. This is a copy of the record on the server.
     lost_restores: Mutex<BTreeSet<TenantId>>,
     records: OnceLock<RecordWriter>,
 }
@@ -99,7 +103,8 @@ impl Admission {
         !self.list().allowlists.is_empty()
     }
 
-    /// The latest revision that the registry was waiting for, and whose admission list the server now enforces.
+    /// The registry can wait for the list of a certain revision to take effect. Returns the latest such revision that
+    /// the server enforces.
     pub(super) fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
@@ -125,7 +130,8 @@ impl Admission {
         Ok(())
     }
 
-    /// One round over all tenants. Returns the version of the list that the server then enforces.
+    /// Runs one round, which opens or closes each tenant's database as needed. Returns the version of the list that
+    /// the server then enforces.
     pub(super) async fn enforce(&self) -> Result<u64, Error> {
         let _changing = self.changing.lock().await;
         let (list, mut marks) = (self.list(), marks::all(&self.server).await?);
@@ -149,7 +155,8 @@ impl Admission {
             }
             match admission::set(&self.server, &tenant, wanted).await {
                 Ok(_) => info!(%tenant, is_open = wanted, "changed a tenant's admission"),
-                // One damaged tenant must not keep the others closed. Its health check reports it.
+                // Continue, so that one damaged tenant does not keep the others closed. The health check reports the
+                // damaged tenant.
                 Err(error) if error.is_permanent() => {
                     if !self.failing.lock().contains(&tenant) {
                         warn!(%tenant, %error, "a tenant's admission was not changed; the agent keeps trying");
@@ -202,7 +209,7 @@ pub(super) async fn enforce(external: External) {
 async fn run_rounds(external: &External) {
     let admission = external.admission();
     let (mut lists, mut answers) = (admission.list.subscribe(), external.0.answer.subscribe());
-    // The version of the last round that succeeded, and when it ended.
+    // The list's version in the last successful round, and when that round ended.
     let mut enforced: Option<(u64, Instant)> = None;
     loop {
         let version = lists.borrow_and_update().version;

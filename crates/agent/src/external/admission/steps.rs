@@ -61,7 +61,8 @@ impl Admission {
         ))))
     }
 
-    /// Fails if the tenant is no longer frozen, as after the provider's failover to a standby that lacked the freeze.
+    /// Fails if the tenant is no longer frozen. This can happen if the provider fails over to a standby that had not
+    /// received the freeze.
     pub(crate) async fn confirm_freeze(&self, tenant: &TenantId) -> StepResult {
         let _changing = self.changing.lock().await;
         let is_marked = marks::of(&self.server, tenant).await? == Some(Mark::Frozen);

@@ -7,8 +7,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The region and a description of each copy of the tenant's data. A store that mirrors another counts as holding
-/// everything that the original holds of the tenant, because agents may be copying it right now.
+/// The region and a description of each copy of the tenant's data. If a store has a mirror, the mirror is assumed to
+/// hold the same data, because agents may be copying that data right now.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
     let mut copies = BTreeSet::new();
     let mut add_group = |name: &Name, what: &str| {
@@ -50,12 +50,13 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
     copies
 }
 
-/// The archives of its group, and those of its former groups that reach back to when it had a database there.
+/// The WAL archives that may hold the tenant's data. These are all archives of its current group, and any archive of a
+/// former group that goes back to a time when the tenant had a database there.
 fn archives<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
     let mut found: Vec<_> = wal_archive::of(state, &tenant.placement.group).iter().collect();
     if let Some(catalog) = state.backups.get(&tenant.id) {
-        // The database that a move leaves behind stays on the former group for this long, and so is in its base
-        // backups.
+        // After a move, the old database stays on the former group for `kept_ms`. That group's base backups include
+        // the database during that time.
         let kept_ms = policy::of(state, &tenant.id).keep_replaced_ms;
         let moved = catalog.departures.iter().map(|left| (&left.group, left.at));
         let deleted = catalog.former.iter().map(|stay| (&stay.group, stay.left));

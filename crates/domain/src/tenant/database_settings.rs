@@ -40,8 +40,8 @@ pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
     Ok(name)
 }
 
-/// Why a group cannot hold a database that has settings or may have large objects. Standbys count, because an older
-/// agent would remove the settings once it is promoted.
+/// Why a group cannot hold a database that has settings or may have large objects. The standbys' agents are checked
+/// too, because an older agent would remove the settings once its standby is promoted.
 pub(crate) fn obstacle(group: &Group) -> Option<String> {
     let mut members = group.members.iter();
     let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;

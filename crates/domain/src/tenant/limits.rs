@@ -30,7 +30,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Whether a database of this size has used four fifths or more.
+    /// Whether a database of this size has used at least 80% of the quota.
     pub fn is_near(self, size_bytes: u64) -> bool {
         size_bytes >= self.bytes / 5 * 4
     }
@@ -47,7 +47,8 @@ impl fmt::Display for Quota {
     }
 }
 
-/// A tenant has this entry once its connection limit or quota has been changed. From then on its agent enforces both.
+/// A tenant's entry in `State::tenant_limits`, created when its connection limit or quota is first changed. From then
+/// on, the tenant's agent enforces both the limit and the quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
@@ -58,7 +59,7 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetQuota {
-    /// `None` removes it.
+    /// `None` removes the quota.
     pub quota: Option<Quota>,
     /// The database's size as the leader knew it. `None`: it is not known, or the caller accepts any size.
     pub size_bytes: Option<u64>,
@@ -155,7 +156,8 @@ fn check_regions(state: &State, tenant: &Tenant, regions: &[Name]) -> Result<(),
         );
         return Err(Refusal::field("tenant.region_policy", why));
     }
-    // Refuse while an operation is open: a move or a backup may already have chosen a group or store in that region.
+    // Refuse while an operation is open, because a move or a backup may already have chosen a group or store in a
+    // region that is being removed.
     match state.open_operations().find(|open| open.tenant == tenant.id) {
         Some(open) => {
             Err(Refusal::OperationInProgress { tenant: tenant.id.clone(), operation: open.id.clone() })
@@ -218,7 +220,8 @@ fn check_agents(state: &State, tenant: &Tenant, field: &str) -> Result<(), Refus
     }
 }
 
-/// Why a group cannot apply a quota or a changed connection limit. Standbys count, since any may be promoted.
+/// Why a group cannot apply a quota or a changed connection limit. The standbys' agents are checked too, because any
+/// standby may be promoted.
 pub(crate) fn old_agent(group: &Group) -> Option<String> {
     let mut members = group.members.iter();
     let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;

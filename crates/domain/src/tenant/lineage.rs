@@ -1,7 +1,7 @@
 //! Which tenants were copied from which, and where a tenant's rows were exported or streamed to.
 //!
-//! The first audit record of a tenant shows how it was created. Those records are never removed, and every release
-//! wrote them, so a copy of a copy is found even after the one in between is gone.
+//! A tenant's first audit record shows how the tenant was created. Every release writes these records, and they are
+//! never removed. So a copy of a copy can be traced even after the intermediate copy is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,29 +29,29 @@ pub struct Lineage {
     imported: BTreeMap<TenantId, Stamp>,
     /// Tenants that a registry restore rebuilt from agents' records, which do not show how they were created.
     untraced: BTreeSet<TenantId>,
-    /// Why some first records were not read.
+    /// Why the first audit records of some tenants were not read.
     pub incomplete: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 struct Link {
-    /// `None`: it was undeleted, under the slug of its parent.
+    /// The child's slug. `None` if the child came from an undelete, and so uses its parent's slug.
     slug: Option<String>,
     masked: bool,
 }
 
-/// Everything that got one tenant's rows.
+/// All copies, exports and stream sinks that received one tenant's rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Family {
-    /// The tenant's slug, or its id if that is forgotten.
+    /// The tenant's slug, or its id if the registry no longer has the slug.
     pub name: String,
-    /// When it was created under its first id, if that is known.
+    /// When the tenant was created under its first id, if that is known.
     pub created: Option<Stamp>,
-    /// Its earlier ids, and all its copies. Each is listed after the tenant that it was made from.
+    /// The tenant's earlier ids, and all its copies. Each copy is listed after the tenant that it was made from.
     pub relatives: Vec<Relative>,
     /// Exports by the name of the exported tenant, and by whether the rows were masked.
     pub exports: BTreeMap<(String, bool), Exports>,
-    /// The sinks of present and removed streams, each with the name of the tenant whose rows it got.
+    /// The sinks of current and removed streams, each with the name of the tenant whose rows it received.
     pub sinks: BTreeSet<(String, Destination)>,
     /// The existing tenants that were imported, and when. Reeve does not know where a dump came from.
     pub imported: Vec<(String, Stamp)>,
@@ -61,18 +61,19 @@ pub struct Family {
     pub incomplete: Option<String>,
 }
 
-/// A tenant that has or had another one's rows. It may have been deleted.
+/// A tenant that holds, or once held, rows of the family's tenant. A relative may have been deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relative {
     pub id: TenantId,
     pub name: String,
-    /// It is the same tenant, before an undelete.
+    /// This relative is the family's own tenant, under the id that it had before an undelete.
     pub is_earlier_id: bool,
-    /// It, or a copy that it descends from, was masked.
+    /// This relative, or a copy that it descends from, was masked.
     pub masked: bool,
-    /// It, or a copy that it descends from, serves as a tenant of its own, and may have rows that no other has.
+    /// This relative, or a copy that it descends from, is in use as an independent tenant. It may therefore have rows
+    /// that exist nowhere else.
     pub gone_live: bool,
-    /// The caller may not see it.
+    /// The caller is not allowed to see this relative.
     pub hidden: bool,
 }
 
@@ -104,7 +105,7 @@ impl Lineage {
         lineage
     }
 
-    /// Adds a tenant by the first record of its chain.
+    /// Adds a tenant, given the first record of its audit chain.
     pub fn add(&mut self, id: &TenantId, first: &RecordFields) {
         self.created.insert(id.clone(), first.stamp);
         let origin = detail::origin(first);
@@ -221,7 +222,7 @@ impl Family {
         self.insert_sink(of.name.clone(), sink.shown(of.hidden));
     }
 
-    /// Adds a sink. One that ever got unmasked rows is listed only as unmasked.
+    /// Adds a sink. A sink that has ever received unmasked rows is listed only as unmasked.
     fn insert_sink(&mut self, name: String, sink: Destination) {
         let with = |masked| (name.clone(), Destination { masked, ..sink.clone() });
         self.sinks.insert(with(sink.masked));
@@ -230,7 +231,7 @@ impl Family {
         }
     }
 
-    /// The tenants that were imported after an unmasked export, and so may have been made from it.
+    /// The tenants that were imported after an unmasked export, and so may have been made from that export.
     pub fn possible_imports(&self) -> Vec<&str> {
         let unmasked = self.exports.iter().filter(|((_, masked), _)| !masked);
         let first = unmasked.map(|(_, exports)| exports.first).min();

@@ -19,8 +19,9 @@ pub enum LocaleError {
     Language(String),
 }
 
-/// Returns the BCP 47 tag for `vi-VN`, `VI-vn`, `vi_VN` or `vi_VN.UTF-8`. The agent checks the script, the country and
-/// three-letter languages against the ICU library that its PostgreSQL uses.
+/// Converts a text such as `vi-VN`, `VI-vn`, `vi_VN` or `vi_VN.UTF-8` to its BCP 47 tag. Only two-letter languages are
+/// looked up here. The agent later checks scripts, countries and three-letter languages against the ICU library that
+/// its PostgreSQL uses.
 pub fn parse(text: &str) -> Result<String, LocaleError> {
     let lower = text.trim().to_ascii_lowercase();
     let bare = [".utf-8", ".utf8"].iter().find_map(|end| lower.strip_suffix(end));

@@ -1,7 +1,7 @@
 //! Tenants, each with its own database, and the commands that create, update and delete them.
 //!
-//! Other modules read a [`Tenant`] and its [`Status`]. The submodules hold what else belongs to one tenant, such as
-//! its passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
+//! Other modules read a [`Tenant`] and its [`Status`]. The submodules cover the other parts of a tenant, such as its
+//! passwords (`credential`), its `limits`, and the lookup by which clients find its database (`resolve`).
 
 pub mod allowlist;
 pub mod counts;
@@ -49,7 +49,8 @@ pub struct Tenant {
     /// The regions in which its data may be stored. The first is its home region.
     pub regions: Vec<Name>,
     pub class: Class,
-    /// Its claims, including the slug. They are shared with every resolution and event that names them.
+    /// The claims by which clients look the tenant up, including the slug. Resolutions and events share this list
+    /// instead of copying it.
     pub claims: Arc<[Claim]>,
     pub placement: Placement,
     pub schema: Schema,
@@ -58,7 +59,8 @@ pub struct Tenant {
     pub settings: BTreeMap<String, Setting>,
     pub labels: BTreeMap<String, String>,
     pub credential: Credential,
-    /// Encrypts personal fields of its audit records; destroying it erases them.
+    /// The key that encrypts the personal fields of the tenant's audit records. Destroying the key makes those fields
+    /// unreadable.
     pub audit_key: Sealed,
     pub legal_hold: bool,
     pub created: Stamp,
@@ -66,14 +68,14 @@ pub struct Tenant {
     pub modified: Revision,
     /// The operation that has locked the tenant.
     pub operation: Option<OperationId>,
-    /// A conflict that a registry restore found. The tenant does not resolve until an operator decides. Not serialized
-    /// while `None`, so that earlier states keep their hashes.
+    /// A conflict that a registry restore found. Clients get no endpoints for the tenant until an operator settles the
+    /// conflict. The field is not serialized while `None`, so that earlier states keep their hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dispute: Option<Box<RestoreConflict>>,
     /// Why its login probe fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
-    /// The cached hash of its row, computed when an audit record first needs it.
+    /// The cached hash of the tenant's row. The hash is computed when an audit record first needs it.
     #[serde(skip)]
     pub(crate) digest: CachedDigest,
 }
@@ -101,7 +103,7 @@ impl Status {
     }
 }
 
-/// What its services may do.
+/// The access that services have to a tenant's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessMode {
     ReadWrite,
@@ -126,7 +128,7 @@ impl Class {
     }
 }
 
-/// Where its database is.
+/// Where a tenant's database is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Placement {
@@ -151,7 +153,7 @@ impl Tenant {
         [self.id.as_str(), "_", self.credential.active.letter()].concat()
     }
 
-    /// Changes with every modification.
+    /// The tenant's etag, which changes with every modification.
     pub fn etag(&self) -> String {
         format!("{}.{}", self.id, self.modified)
     }
@@ -240,10 +242,10 @@ pub struct Create {
     /// An ICU locale, as `locale::parse` returns it. `None`: text sorts by code point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
-    /// The zone that its group's primary must be in now.
+    /// If set, the tenant is placed only on a group whose primary is currently in this zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Name>,
-    /// It requires encryption at rest.
+    /// The tenant requires encryption at rest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -277,7 +279,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
 
 /// Adds a tenant that is already locked by the operation that `order` names. The caller then opens that operation.
 ///
-/// Its database goes to the region `fallback` if no group in its home region can take it.
+/// If no group in the tenant's home region can take the database, it is placed in the region `fallback`.
 pub(crate) fn reserve(
     state: &mut State,
     at: Stamp,
@@ -389,7 +391,7 @@ pub struct Update {
     pub display_name: Option<String>,
     pub labels: Option<BTreeMap<String, String>>,
     pub settings: Option<BTreeMap<String, Setting>>,
-    /// Replaces the tenant's claims. It keeps its slug whether or not that is listed.
+    /// Replaces the tenant's claims. The tenant keeps its slug even if the list omits the slug.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claims: Option<Vec<Claim>>,
 }
@@ -406,7 +408,7 @@ impl Update {
     }
 }
 
-/// Changes what the order names, and nothing else.
+/// Changes only the fields that are set in `order`.
 pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Refusal> {
     for (field, len) in [
         ("labels", order.labels.as_ref().map_or(0, BTreeMap::len)),
@@ -431,8 +433,9 @@ pub fn update(state: &mut State, at: Stamp, order: Update) -> Result<Change, Ref
     }
     state.edit_tenant(&order.tenant, at, |tenant| {
         if let Some(claims) = claims {
-            // After a registry restore, `dispute.claims` lists the claims that `resume` will take back. Remove those
-            // that the tenant now holds, or `resume` would refuse them as taken.
+            // After a registry restore, `dispute.claims` lists the claims that `resume` will give back to the tenant.
+            // Remove the claims that the tenant now holds. Otherwise `resume` would fail because they are already
+            // taken.
             if let Some(dispute) = &mut tenant.dispute {
                 dispute.claims.retain(|claim| !claims.contains(claim));
             }
@@ -529,7 +532,7 @@ pub struct Delete {
     /// Takes no final backup, even if the tenant has a store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_backup: bool,
-    /// Drops the database without loading the final backup first.
+    /// Drops the database without first testing that the final backup can be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_drill: bool,
 }
@@ -560,7 +563,8 @@ pub fn delete(state: &mut State, at: Stamp, actor: &str, order: Delete) -> Resul
     operation::open(state, at, actor, opening)
 }
 
-/// Gives the tenant to the operation, if it may be deleted. The tenant is served until the operation starts.
+/// Locks the tenant for the delete operation. Refuses if the tenant is under a legal hold. Clients can use the tenant
+/// until the operation starts.
 pub(crate) fn hold_to_delete(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     tenant.check_not_held()?;
     tenant.operation = Some(operation.clone());

@@ -15,7 +15,7 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::{AccessMode, Setting, Status, Tenant};
 use crate::values::{Claim, Name, Slug};
 
-/// Everything a service needs to connect, without a secret.
+/// Everything that a service needs to connect to a tenant's database, except the password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Resolution {
@@ -39,8 +39,9 @@ pub struct Resolution {
     /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
-    /// Set if the group has standbys or is external, during a switch, and while the primary has yet to admit the
-    /// tenant. Never set for a fenced group. Not stored, like `settings`.
+    /// Set in any of these cases: the group has standbys, the group is external, the tenant's online move is
+    /// switching, or the primary has not yet admitted the tenant. Never set for a fenced group. Not stored, like
+    /// `settings`.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
     /// Not stored, like `settings`.
@@ -51,17 +52,17 @@ pub struct Resolution {
     pub trust: Trust,
 }
 
-/// Whose CA signs the certificate of a tenant's server.
+/// Which CA signs the certificate of a tenant's server: the cluster's CA, or the CA of an external provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
     #[default]
     Cluster,
-    /// `None` until the group's agent has reported it.
+    /// The provider's CA. `None` until the group's agent has reported that CA.
     Provider(Option<Arc<ProviderCa>>),
 }
 
 impl Trust {
-    /// The trust for the tenants of a group.
+    /// Which CA the clients of a group's tenants must trust.
     pub fn of(state: &State, group: &Name) -> Trust {
         match state.external_groups.get(group) {
             Some(external) => Trust::Provider(external.ca.clone()),
@@ -90,7 +91,7 @@ impl Trust {
 pub struct Attributes {
     pub channel: Option<Name>,
     pub labels: BTreeMap<String, String>,
-    /// It was restored from another tenant, and has not gone live.
+    /// The tenant is a copy that was restored from another tenant, and has not gone live.
     pub is_copy: bool,
 }
 
@@ -102,7 +103,7 @@ pub struct Replicas {
     /// The endpoints of every member.
     pub members: Vec<Endpoint>,
     pub has_primary: bool,
-    /// Only the tenant's online move keeps clients from the primary.
+    /// The primary is available, but clients must wait because the tenant's online move is switching.
     pub is_switching: bool,
 }
 
@@ -112,12 +113,12 @@ impl Resolution {
         self.status == Status::Active && !self.write.is_empty()
     }
 
-    /// Whether it will serve again as soon as its group has a primary that admits it.
+    /// Whether the tenant is unavailable only until its group has a primary that admits the tenant.
     pub fn is_changing_primary(&self) -> bool {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
     }
 
-    /// Whether it waits for the switch of an online move. It then also counts as changing its primary.
+    /// Whether the tenant is waiting for the switch of an online move. If so, `is_changing_primary` is also true.
     pub fn is_switching(&self) -> bool {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| r.is_switching)
     }
@@ -224,7 +225,7 @@ fn write_endpoints(state: &State, group: &Group, tenant: &TenantId) -> Arc<[Endp
         .unwrap_or_default()
 }
 
-/// The reasoning behind an answer, one line per rule.
+/// Explains how a claim resolves, with one line for each rule that applies.
 pub fn explain(state: &State, claim: &Claim) -> Vec<String> {
     let Some(id) = state.claims.get(claim) else {
         return vec![format!("{claim}: no tenant holds it")];

@@ -1,4 +1,4 @@
-//! The operation that rotates a tenant's password, using the inactive login.
+//! The operation that rotates a tenant's password. A tenant has two logins, and the inactive one gets the new password.
 //!
 //! The new password is stored encrypted before it is sent to PostgreSQL, and is published to clients once a login with
 //! it succeeds. The former password is retired when no client holds it. A rotation can be undone only until it
@@ -20,10 +20,10 @@ use crate::tenant::{Status, Tenant};
 
 /// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
-/// The step timeout that marks a wait for clients as cut short by a leak. It is outside [`GRACE_MS`], so no real grace
-/// period has this value.
+/// A marker for the timeout of the step `drain_clients`: the step stopped waiting for clients because the password
+/// leaked. The value is outside [`GRACE_MS`], so it cannot be mistaken for a real grace period.
 const NO_GRACE_MS: u64 = 0;
-/// The most holders that the proof names.
+/// The maximum number of clients that the proof of `drain_clients` lists as still holding an old password.
 const NAMED_MAX: usize = 8;
 
 /// Starts a rotation of a tenant's password.
@@ -97,7 +97,7 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     Ok(change)
 }
 
-/// Gives the tenant to the operation, if its password is for the version after the current one.
+/// Locks the tenant for the operation. Refuses unless the new password was generated for the next credential version.
 pub(crate) fn hold(
     tenant: &mut Tenant,
     operation: &OperationId,
@@ -108,6 +108,7 @@ pub(crate) fn hold(
     }
     let credential = &tenant.credential;
     let Some(DesiredChange::Credential(next)) = wanted else {
+        // In these messages, "drawn" means "generated".
         return Err(Refusal::Fenced("no credential was drawn".to_owned()));
     };
     if (next.version, next.slot) != (credential.version + 1, credential.active.other()) {
@@ -168,9 +169,9 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
     Ok(Some(operation::store(state, at, operation)))
 }
 
-/// Ends a stuck rotation, so that it cannot keep a leaked password valid. The caller then opens a new rotation, which
-/// locks the tenant before any other operation can. Its first step resets the login that the stuck rotation left
-/// usable.
+/// Ends a stuck rotation, which would otherwise keep a leaked password valid. The caller then opens a new rotation,
+/// which locks the tenant before any other operation can. The new rotation's first step resets the login that the
+/// stuck rotation left usable.
 fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Refusal> {
     let is_stuck = |o: &&Operation| o.kind == Kind::Rotate && o.status == operation::Status::Stuck;
     let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
@@ -184,16 +185,16 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
     Ok(())
 }
 
-/// Makes the new password the current one, which notifies clients. A password that a restored registry has already
-/// published is not published again.
+/// Makes the new password the current one. Clients are notified of that change. After a registry restore, the password
+/// may already be the current one, and is then not published again.
 pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let Some(DesiredChange::Credential(next)) = operation.wanted.clone() else {
         return Ok(());
     };
     let tenant = state.tenant(&operation.tenant)?;
     let unknown = credential::may_be_unknown(state, tenant.credential_published());
-    // After a registry restore, some clients may hold the password without being recorded. They cannot acknowledge, so
-    // in that case the rotation waits for the whole grace period.
+    // A restored registry may not know every client that holds the old password. It cannot wait for acknowledgements
+    // from unknown clients, so in that case the rotation waits for the whole grace period.
     let drains = operation.steps.iter().any(|s| s.goal == Goal::DrainClients);
     operation.wait = (drains && !unknown).then(|| Wait::Acknowledged(state.revision.next()));
     let index = operation.cursor;
@@ -210,7 +211,7 @@ pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -
     activated.map(drop)
 }
 
-/// Whether no client needs to be waited for any more.
+/// Whether the rotation can stop waiting, because every client has released the former password.
 pub fn is_drained(state: &State, operation: &Operation) -> bool {
     let version = state.tenants.get(&operation.tenant).map(|t| t.credential.version);
     let settled = version.is_none_or(|version| credential::settled(state, &operation.tenant, version));

@@ -21,8 +21,8 @@ pub struct Schedule {
 /// How long to wait before retrying a failed rotation. The cause of the failure rarely goes away at once.
 const AGAIN_MS: u64 = 3_600_000;
 
-/// The active tenants whose credential is older than the schedule allows, oldest first. `census` must hold the counts
-/// of this State. If those show that no credential is that old, the scan of all tenants is skipped.
+/// The active tenants whose credential is older than the schedule allows, oldest first. `census` must have been
+/// computed from `state`. If `census` shows that no credential is overdue, the tenants are not scanned.
 pub fn overdue<'a>(state: &'a State, census: &TenantCounts, now: Stamp, every_ms: u64) -> Vec<&'a Tenant> {
     if every_ms == 0 || !census.has_credential_aged(now, every_ms) {
         return Vec::new();

@@ -28,19 +28,20 @@ pub struct Start {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erasure {
-    /// `None`: the registry had forgotten all but the tenant's id.
+    /// `None` if the registry knew only the tenant's id when the erasure began.
     pub slug: Option<Slug>,
-    /// Its id, and those that it had before it was undeleted.
+    /// The tenant's id, and any ids that the tenant had before it was undeleted.
     pub ids: BTreeSet<TenantId>,
     pub actor: String,
     pub requested: Stamp,
     /// The most recent erase operation.
     pub operation: OperationId,
-    /// The groups that it has been on, and when each was first verified to hold no database of it.
+    /// The groups that the tenant has been on, and when each group was first verified to hold none of its databases.
     pub groups: BTreeMap<Name, Option<Stamp>>,
-    /// The stores that may hold its data, and when each was first verified to hold none.
+    /// The stores that may hold the tenant's data, and when each store was first verified to hold none of that data.
     pub stores: BTreeMap<Name, Option<Stamp>>,
-    /// The ids of the root keys that may have encrypted its keys, and of the WAL keys that may have encrypted its rows.
+    /// The ids of the root keys that may have encrypted the tenant's keys, and of the WAL keys that may have encrypted
+    /// its rows.
     pub root_keys: BTreeSet<String>,
     /// The providers' keys and recovery keys that can decrypt a key ring containing one of `root_keys`. They matter
     /// even after the ring has changed, because a copy of the old ring may exist.
@@ -48,7 +49,8 @@ pub struct Erasure {
 }
 
 impl Erasure {
-    /// Whether every group and store was verified. A fenced group may still hold the tenant after the operation.
+    /// Whether every group and store was verified to hold no data of the tenant. This can be false even after the
+    /// operation has ended, because the operation skips fenced groups.
     pub fn is_complete(&self) -> bool {
         self.groups.values().chain(self.stores.values()).all(Option::is_some)
     }
@@ -65,7 +67,8 @@ pub struct Erase {
     pub stores: Vec<BackupRef>,
 }
 
-/// The deleted or erased tenants with this id or slug. Erased ones are returned only if no deleted one has the slug.
+/// The deleted or erased tenants with this id or slug. A slug matches an erased tenant only if it matches no deleted
+/// tenant.
 pub fn find<'a>(state: &'a State, text: &str) -> Vec<&'a TenantId> {
     if let Ok(id) = TenantId::parse(text) {
         let known = state.tombstones.get_key_value(&id).map(|(id, _)| id);
@@ -79,7 +82,7 @@ pub fn find<'a>(state: &'a State, text: &str) -> Vec<&'a TenantId> {
     }
 }
 
-/// The erased tenant with this id, or the last one with this slug.
+/// The erased tenant with this id, or the most recently erased tenant with this slug.
 pub fn last_erased<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
     let named = state.erasures.iter().filter(|(_, erasure)| {
         erasure.ids.iter().any(|id| id.as_str() == text)
@@ -88,12 +91,12 @@ pub fn last_erased<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
     named.max_by_key(|(_, erasure)| erasure.requested).map(|(id, _)| id)
 }
 
-/// Whether an erasure covers this id. Its backup key is not decrypted or rewrapped any more.
+/// Whether an erasure covers this id. If so, the tenant's backup key is not decrypted or rewrapped any more.
 pub fn is_erased(state: &State, id: &TenantId) -> bool {
     !state.tenants.contains_key(id) && state.erasures.values().any(|erasure| erasure.ids.contains(id))
 }
 
-/// What must be typed to confirm: the slug, or the id if the slug is forgotten.
+/// The text that the user must type to confirm an erasure: the slug, or the id if the registry no longer has the slug.
 pub fn confirmation(state: &State, tenant: &TenantId) -> String {
     known_slug(state, tenant).map_or_else(|| tenant.to_string(), Slug::to_string)
 }
@@ -109,7 +112,7 @@ pub(crate) fn operation_slug(state: &State, tenant: &TenantId) -> Option<Slug> {
     slug.or_else(|| Slug::parse(&format!("erased-{}", tenant.digits())).ok())
 }
 
-/// The ids of the root keys and WAL keys in the ring, and in the one that is pending.
+/// The ids of the root keys and WAL keys in the active and the pending key ring.
 pub(super) fn root_keys(state: &State) -> BTreeSet<String> {
     let pending = state.keys.pending.iter().flat_map(|ring| ring.keys.clone());
     let all = keys::needs::keys(state).into_iter().chain(pending);
@@ -128,8 +131,9 @@ fn provider_name(provider: &Provider) -> String {
     format!("{} {}", provider.kind.as_str(), provider.key)
 }
 
-/// Called when a rotation is staged. If the new ring names by ARN the KMS key that the old ring named by alias, adds
-/// the ARN to the erasures that list the alias. It is the same key, so it still decrypts the earlier rings.
+/// Called when a key rotation is staged. The old ring may refer to its KMS key by an alias, while the new ring uses
+/// the key's ARN. In that case, adds the ARN to every erasure that lists the alias. Both name the same key, which can
+/// still decrypt the earlier rings.
 pub(crate) fn note_resolved_alias(state: &mut State) {
     let aliased = state.keys.ring.as_ref().filter(|ring| ring.provider.is_kms_alias());
     let Some((active, pending)) = aliased.zip(state.keys.pending.as_ref()) else {
@@ -154,8 +158,8 @@ fn ring_keys(state: &State) -> BTreeSet<String> {
     providers(state).into_iter().chain(recovery_keys(state)).collect()
 }
 
-/// Called when a ring is staged. If the ring still contains a key that encrypted an erased tenant's data, adds the
-/// ring's provider and recovery key to that erasure, because they can decrypt that key.
+/// Called when a ring is staged. The ring may still contain a key that encrypted an erased tenant's data. The ring's
+/// provider and recovery key can then decrypt that key, so both are added to the tenant's erasure.
 pub(crate) fn note_providers(state: &mut State) {
     let (root_keys, providers) = (root_keys(state), ring_keys(state));
     for (id, mut erasure) in state.erasures.clone() {
@@ -205,7 +209,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         turn: Default::default(),
     };
     // Mark all backups and kept databases for deletion. From here on nothing can be restored, and if the operation
-    // fails, the regular expiry deletes them.
+    // fails, the regular expiry still deletes those backups and databases.
     for id in &erasure.ids {
         backup::edit(state, id, |catalog| {
             catalog.former.clear();
@@ -222,7 +226,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     task::start(state, at, actor, new)
 }
 
-/// The groups and stores that may hold the tenant, added to what an earlier erasure found.
+/// Builds the erasure's record, with the groups and stores that may hold the tenant's data. If the tenant was erased
+/// before, the earlier record is extended.
 fn find_locations(
     state: &State,
     at: Stamp,
@@ -279,7 +284,7 @@ fn ids_in(catalog: &Catalog) -> impl Iterator<Item = &TenantId> {
     owners.chain(catalog.former.iter().map(|stay| &stay.database))
 }
 
-/// The tenant that was undeleted from one of these ids, and has its backups.
+/// The tenant that was undeleted from one of these ids, and so took over the backups stored under that id.
 pub(super) fn successor<'a>(state: &'a State, ids: &BTreeSet<TenantId>) -> Option<&'a TenantId> {
     let mut others = state.backups.iter().filter(|(id, _)| !ids.contains(*id));
     let found = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));

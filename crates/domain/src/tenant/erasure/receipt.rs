@@ -1,6 +1,8 @@
-//! The receipt of an erasure: what is gone, what remains until when, and what Reeve cannot see.
+//! The receipt of an erasure. It lists which data is gone, which data remains and for how long, and which places Reeve
+//! cannot check.
 //!
-//! It is computed from the present State, so an entry changes to "gone" only when that has been reported.
+//! The receipt is computed from the current State, so an entry changes to "gone" only once the deletion has been
+//! reported.
 
 use std::collections::BTreeSet;
 
@@ -161,12 +163,13 @@ fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
     entries
 }
 
-/// The relatives that still have a database or backups, and that this erasure does not cover.
+/// The tenant's relatives (its copies and earlier ids) that still have a database or backups, and that this erasure
+/// does not cover.
 pub fn remaining<'a>(state: &State, erasure: &Erasure, family: &'a Family) -> Vec<&'a Relative> {
     let holds_data = |one: &&Relative| {
         let id = &one.id;
         let is_unfinished = state.erasures.get(id).is_some_and(|own| !own.is_complete());
-        // The erasure of an undeleted tenant covers the ids that its backups are stored under.
+        // If this id was undeleted, its backups belong to the successor, and erasing the successor deletes them.
         let has_backups = || {
             state.backups.contains_key(id) && erase::successor(state, &BTreeSet::from([id.clone()])).is_none()
         };
@@ -282,7 +285,8 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// The entries for WAL archives. An archive holds all tenants of its group under one passphrase, so it can only expire.
+/// The entries for WAL archives. An archive holds all tenants of its group, encrypted with one passphrase. One tenant
+/// cannot be erased from it, so the tenant's rows remain until they expire.
 fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let mut entries = Vec::new();
     let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
@@ -344,7 +348,8 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
     entry("registry backups", fate, format!("{what}; {why}"))
 }
 
-/// The entries for saved copies of the tenant's keys, which the cluster's keys of that time can still decrypt.
+/// The entries for saved copies of the tenant's keys. Such a copy can still be decrypted with the cluster keys that
+/// were in use when it was saved.
 fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     let in_use = erase::root_keys(state);
     let left: Vec<&str> = erasure.root_keys.intersection(&in_use).map(String::as_str).collect();
@@ -360,7 +365,7 @@ fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
                    `reeve key recovery --replace --drop-old-keys`";
         (Fate::Remains(None), why.to_owned())
     } else {
-        // The registry never sees the recovery key's file. It knows only the public half of the newest key in it.
+        // The registry cannot check the recovery key file. It knows only the public half of that file's newest key.
         let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
                    older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
         (Fate::NotChecked, why.to_owned())

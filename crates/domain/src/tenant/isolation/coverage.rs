@@ -1,4 +1,5 @@
-//! What one round of the isolation check covered. A round can close findings only in what it covered.
+//! Records what one round of the isolation check examined. A round can close a finding only if it checked for that
+//! finding.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +9,9 @@ use crate::ids::TenantId;
 /// What one round of checks covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCoverage {
-    /// The report omits some findings, without saying for which rule and tenant.
+    /// The report omits some findings, and does not show which rules and tenants they concern.
     pub truncated: bool,
-    /// Tenants on which a step was running, so that the round saw them half changed.
+    /// Tenants that an operation's step was changing during the round. The round may have seen a partial change.
     pub half_done: BTreeSet<TenantId>,
     /// The tenants whose database the round connected to and checked.
     pub inside: BTreeSet<TenantId>,

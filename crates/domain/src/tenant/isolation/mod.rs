@@ -41,7 +41,7 @@ pub struct Finding {
     pub tenant: Option<TenantId>,
     /// The object that violates the rule, named in a way that stays the same from round to round.
     pub subject: String,
-    /// Further information about it.
+    /// Further information about the violation.
     pub detail: String,
     pub opened: Stamp,
     pub closed: Option<Stamp>,
@@ -70,7 +70,7 @@ pub const SUBJECT_BYTES_MAX: usize = 240;
 pub const DETAIL_BYTES_MAX: usize = 240;
 
 impl ObservedFinding {
-    /// Its id on an agent's instance, which is the same each time it is found there.
+    /// The finding's id on an agent's instance. The same violation on the same instance always gets the same id.
     pub fn id(&self, agent: &Name) -> FindingId {
         let parts =
             [agent.as_str().as_bytes(), b"\0", self.rule.code().as_bytes(), b"\0", self.subject.as_bytes()];
@@ -97,8 +97,8 @@ impl ObservedFinding {
         self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE_FINDINGS)
     }
 
-    /// Whether it prevents admitting a tenant of this instance, by breaking that tenant's isolation or the whole
-    /// instance's.
+    /// Whether the finding prevents admitting a tenant of this instance. It does if it concerns that tenant, or if it
+    /// is critical and concerns the whole instance.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         bars(self.rule, self.tenant.as_ref(), tenant)
     }
@@ -110,7 +110,7 @@ impl Finding {
         self.closed.is_none()
     }
 
-    /// Whether it prevents admitting a tenant of this instance.
+    /// Whether the finding is open and prevents admitting a tenant of this instance.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         self.is_open() && bars(self.rule, self.tenant.as_ref(), tenant)
     }

@@ -17,7 +17,8 @@ enum Need {
     Capability(&'static str),
 }
 
-/// The rules whose checks need extra access, each with what it needs and the reason to report if that is missing.
+/// The rules whose checks need extra access. Each entry has the rule, the access, and the message to show if the
+/// access is missing.
 const NEEDS: [(Rule, Need, &str); 4] = [
     (
         Rule::Clear,
@@ -55,7 +56,7 @@ pub fn not_checked_with(has: impl Fn(&str) -> bool) -> Vec<NotChecked> {
     unmet.map(|&(rule, _, reason)| NotChecked { rule, reason }).collect()
 }
 
-/// The rules that are not checked in a group. A Reeve-managed group has none.
+/// The rules that are not checked in a group. The list is empty for a Reeve-managed group.
 pub fn not_checked(state: &State, group: &Name) -> Vec<NotChecked> {
     if !state.is_external(group) {
         return Vec::new();

@@ -15,7 +15,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
 use crate::values::Name;
 
-/// An agent's report of new findings and of those that are gone. Repeating it changes nothing.
+/// An agent's report of new findings and of findings that are gone. Applying the report twice changes nothing more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportFindings {
@@ -148,15 +148,15 @@ fn check(state: &State, order: &ReportFindings) -> Result<(), Refusal> {
     }
 }
 
-/// The open findings of an agent's group. A former primary's findings stay open until the new one has checked them.
+/// The open findings of an agent's group. A former primary's findings stay open until the new primary has checked them.
 fn open_of<'a>(state: &'a State, agent: &'a Name) -> impl Iterator<Item = &'a Finding> {
     let group = state.group_of_agent(agent).map(|group| &group.name);
     let all = state.findings.values();
     all.filter(move |finding| finding.is_open() && Some(&finding.group) == group)
 }
 
-/// Whether a finding reports as orphaned an object that in fact belongs to a tenant of this group. That happens when
-/// the agent ran its check before it had learned of the tenant.
+/// Whether a finding wrongly calls an object orphaned, although the object belongs to a tenant of this group. That
+/// happens when the agent ran its check before it had learned of the tenant.
 fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let known = found.tenant.as_ref().and_then(|id| state.tenants.get(id));
     found.rule == Rule::Unknown

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub enum Rule {
     /// A privilege on a database is granted to another tenant's role, or to PUBLIC.
     Grant,
-    /// A tenant's role is a member of a role that is not the tenant's.
+    /// A tenant's role is a member of a role that does not belong to that tenant.
     Membership,
     /// A role has an attribute that it must not have.
     Attribute,
@@ -17,7 +17,7 @@ pub enum Rule {
     Reference,
     /// A role or database is unknown to the registry, or has the wrong owner.
     Unknown,
-    /// A role has a session in a database that is not its tenant's.
+    /// A role has a session in a database that does not belong to the role's tenant.
     Session,
     /// A session does not use TLS.
     Clear,
@@ -29,9 +29,10 @@ pub enum Rule {
     Login,
     /// A role has a password that the registry did not issue.
     Password,
-    /// The server runs with other settings than it was given.
+    /// The server's settings differ from the ones that Reeve configured.
     Setting,
-    /// An object inside a database, or shared by all of them, offers a way to reach another tenant.
+    /// An object offers a way to reach another tenant. The object may be inside one database, or shared by all
+    /// databases.
     Object,
     /// A probe succeeded where it must be refused.
     Leak,
@@ -63,7 +64,7 @@ impl Severity {
 }
 
 impl Rule {
-    /// All of them, in the order of their codes.
+    /// All rules, in the order of their codes.
     pub const ALL: [Rule; 17] = [
         Rule::Grant,
         Rule::Membership,
@@ -158,7 +159,8 @@ impl Rule {
         }
     }
 
-    /// Whether only external servers have this rule. Its findings name no tenant, so they block none.
+    /// Whether this rule applies only to external servers. Findings of such a rule are warnings that name no tenant,
+    /// so they do not prevent admitting any tenant.
     pub fn is_of_external_servers(self) -> bool {
         matches!(self, Rule::ForeignDatabase | Rule::OpenServer)
     }

@@ -18,7 +18,8 @@ pub struct Scan {
     pub turn: SchedulingOptions,
 }
 
-/// Opens the operation. The tenant is served meanwhile, and no other operation begins on it.
+/// Opens the operation. While the scan runs, the tenant stays available to clients, but no other operation can begin
+/// on it.
 pub fn scan(state: &mut State, at: Stamp, actor: &str, order: Scan) -> Result<Change, Refusal> {
     if state.operations.contains_key(&order.operation) {
         return Err(Refusal::AlreadyExists(format!("operation {}", order.operation)));
@@ -36,7 +37,7 @@ pub fn scan(state: &mut State, at: Stamp, actor: &str, order: Scan) -> Result<Ch
     operation::open(state, at, actor, opening)
 }
 
-/// Gives the tenant to the operation, if the tenant is active or suspended.
+/// Locks the tenant for the operation. Refuses unless the tenant is active or suspended.
 pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be scanned"));

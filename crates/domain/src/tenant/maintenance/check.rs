@@ -11,7 +11,7 @@ use crate::tenant::Tenant;
 const DAMAGED: &str = "DATA_DAMAGED";
 const NOT_CHECKED: &str = "NOT_CHECKED";
 
-/// Where a requested check stands.
+/// The status of a requested check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Pending,

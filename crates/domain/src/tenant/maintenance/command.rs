@@ -17,7 +17,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::migration::migrate::is_in_use;
 
-/// The code of a tenant whose maintenance could not begin.
+/// The error code in the result of a tenant whose maintenance could not begin.
 const NOT_STARTED: &str = "MAINTENANCE_NOT_STARTED";
 
 /// The commands of this module.
@@ -46,7 +46,8 @@ pub struct Start {
 #[serde(deny_unknown_fields)]
 pub struct Manage {
     pub id: MaintenanceId,
-    /// [`Run::only_tenant`]. A caller who is limited to that tenant may manage the run.
+    /// The run's tenant, if it has exactly one (see [`Run::only_tenant`]). A caller who is limited to that tenant may
+    /// manage the run.
     pub only_tenant: Option<TenantId>,
 }
 
@@ -56,7 +57,7 @@ pub struct Manage {
 pub struct Begin {
     pub id: MaintenanceId,
     pub tenant: TenantId,
-    /// The id for the tenant's operation. An integrity check has no operation, and ignores it.
+    /// The id for the tenant's operation. An integrity check has no operation, and ignores this id.
     pub operation: OperationId,
 }
 
@@ -108,7 +109,7 @@ impl Order {
 }
 
 impl Start {
-    /// Its tenant, if it has exactly one.
+    /// The run's tenant, if it has exactly one.
     pub fn only_tenant(&self) -> Option<&TenantId> {
         self.tenants.first().filter(|_| self.tenants.len() == 1)
     }
@@ -154,7 +155,8 @@ fn changed(id: &MaintenanceId, only_tenant: Option<&TenantId>) -> Change {
     Change { tenant: only_tenant.cloned(), ..Change::of(format!("{RESOURCE_PREFIX}{id}")) }
 }
 
-/// Starts a run. A tenant that cannot be maintained fails at once; if none can be, the run is refused.
+/// Starts a run. A tenant that cannot be maintained is marked as failed at once. If no tenant can be maintained, the
+/// run is refused.
 fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     if state.maintenance.contains_key(&order.id) {
         return Err(Refusal::AlreadyExists(format!("maintenance run {}", order.id)));
@@ -198,7 +200,7 @@ fn cancel(state: &mut State, at: Stamp, order: &Manage) -> Result<Change, Refusa
     let operations: Vec<OperationId> = run.running.values().flatten().cloned().collect();
     edit(state, at, &order.id, Run::stop);
     for operation in operations {
-        // Check again: cancelling an earlier operation may have ended this one while it was queued.
+        // A queued operation may already have ended, as a result of an earlier cancellation in this loop.
         if state.operations.get(&operation).is_some_and(|known| !known.has_ended()) {
             let reason = format!("maintenance run {} was cancelled", order.id);
             operation::cancel(state, at, Cancel { operation, reason })?;

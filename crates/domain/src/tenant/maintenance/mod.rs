@@ -26,7 +26,8 @@ use crate::schema::migration::migrate::LockLimits;
 
 /// The most tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
-/// The most tenants that are maintained at once on one group. It leaves one of the server's slots free for a backup.
+/// The most tenants that are maintained at once on one group. Maintenance and backups share one limit per server, so
+/// this leaves one slot free for a backup.
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
 /// The text that must be typed to confirm a job that blocks the application.
 pub const CONFIRMATION: &str = "full";
@@ -56,7 +57,7 @@ pub struct Job {
     pub full: bool,
     /// A vacuum also analyzes.
     pub analyze: bool,
-    /// The tables, as the user typed them. Empty: all.
+    /// The tables, as the user typed them. An empty list means all tables.
     pub tables: Vec<String>,
     pub cost_delay_ms: u32,
     pub locks: LockLimits,
@@ -76,11 +77,11 @@ pub struct Run {
     /// How many of its tenants have been deleted since it started.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: u32,
-    /// Warnings about what a preempted operation left in a tenant's database. Each becomes part of the tenant's result,
-    /// unless a later operation cleans it up.
+    /// Warnings about leftovers, such as invalid indexes, that a preempted operation left in a tenant's database. Each
+    /// warning becomes part of the tenant's result, unless a later operation removes the leftovers.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub warnings: OrdMap<TenantId, String>,
-    /// It was cancelled, and has not been retried since.
+    /// The run was cancelled, and has not been retried since.
     pub is_cancelled: bool,
     pub actor: String,
     pub started: Stamp,
@@ -93,12 +94,12 @@ pub struct Run {
 pub struct TenantResult {
     pub outcome: Outcome,
     pub operation: Option<OperationId>,
-    /// Empty unless it failed.
+    /// The error code. Empty unless the maintenance failed.
     pub code: String,
     pub detail: String,
 }
 
-/// Whether it succeeded.
+/// Whether maintenance succeeded, failed or was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done,
@@ -123,7 +124,7 @@ impl Job {
         self.kind == Kind::Reindex && !self.full
     }
 
-    /// The job in the CLI's words, such as `vacuum --freeze`.
+    /// The job as CLI arguments, such as `vacuum --freeze`.
     pub fn summary(&self) -> String {
         let flags = [(self.freeze, "--freeze"), (self.full, "--full"), (self.analyze, "--analyze")];
         let mut words = vec![self.kind.as_str()];
@@ -166,7 +167,7 @@ impl Run {
         self.results.values().filter(|one| one.outcome == outcome).count()
     }
 
-    /// `None` while it runs.
+    /// The outcome of the whole run, or `None` if the run has not ended.
     pub fn outcome(&self) -> Option<Outcome> {
         self.ended?;
         let mut unfinished = [Outcome::Cancelled, Outcome::Failed].into_iter();
@@ -221,7 +222,8 @@ fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&m
     }
 }
 
-/// Removes a deleted tenant from all runs, because its results name its tables. Only a count is kept.
+/// Removes a deleted tenant from all runs, so that State does not keep the table names in the tenant's results. Each
+/// run keeps only a count of its deleted tenants.
 pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
     let runs = state.maintenance.values().filter(|run| run.has(tenant));
     for id in runs.map(|run| run.id.clone()).collect::<Vec<_>>() {

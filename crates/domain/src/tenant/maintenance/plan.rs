@@ -9,7 +9,7 @@ use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// The tenants whose maintenance can begin now, older runs first. A run's limit per group also counts the tenants that
-/// other runs are maintaining there.
+/// other runs are maintaining on the same group.
 pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     let mut runs: Vec<&Run> = open(state).collect();
     runs.sort_by_key(|run| run.started);
@@ -31,7 +31,7 @@ pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     due
 }
 
-/// What a tenant waits for, other than a free slot. Meanwhile the other tenants go first.
+/// Why a tenant's maintenance cannot begin, even if its group has a free slot. Other tenants go first in the meantime.
 pub fn obstacle(state: &State, tenant: &Tenant) -> Option<String> {
     if let Some(operation) = &tenant.operation {
         return Some(format!("waits for operation {operation}"));

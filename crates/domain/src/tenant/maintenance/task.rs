@@ -24,7 +24,7 @@ pub struct Maintain {
     /// The OIDs of the indexes that were invalid before a concurrent reindex began. They are kept in State so that any
     /// agent, even after a failover, can tell which invalid indexes this operation has left behind.
     pub invalid_before: Option<Vec<u32>>,
-    /// The step has only listed those indexes so far.
+    /// The step has only listed the invalid indexes so far, and must run again to do the reindex.
     pub has_only_listed: bool,
 }
 
@@ -88,8 +88,8 @@ impl Workflow for Maintain {
             let proof = operation.steps.iter().flat_map(|step| &step.proof);
             let mut proof: Vec<&str> = proof.map(String::as_str).collect();
             if self.invalid_before.is_some() {
-                // Drop the warning of an earlier attempt. This one has either removed those invalid indexes, or reports
-                // them itself.
+                // Drop any warning about invalid indexes that an earlier attempt left. The current attempt has either
+                // removed those indexes, or reports them itself.
                 run.warnings.remove(tenant);
             }
             if operation.status != Status::Done {

@@ -2,10 +2,11 @@
 
 /// How long the result of a login probe, or of a round of isolation checks, stays valid.
 pub const PROVED_MS: u64 = 180_000;
-/// How long the result of an isolation check inside a database stays valid. It is longer because these checks are slow.
+/// How long the result of an isolation check inside a database stays valid. These checks are slow, so this is longer
+/// than `PROVED_MS`.
 pub const AUDITED_MS: u64 = 1_200_000;
-/// The work of one round grows with the number of tenants, but only up to this many tenants, which bounds its cost.
-/// With more tenants, covering all of them takes longer.
+/// Limits the cost of a round. The work of one round grows with the number of tenants, up to this many tenants. Beyond
+/// that, each round stays the same size, and covering all tenants takes more rounds.
 const RENEWED_MAX: usize = 1_000;
 /// How late a cycle through all tenants may finish. It equals the longest interval between two rounds.
 const LATE_MS: u64 = 60_000;
@@ -16,7 +17,8 @@ pub fn due(tenants: usize, every_ms: u64, proof_ms: u64) -> usize {
     tenants.min(RENEWED_MAX).div_ceil(rounds.max(1) as usize)
 }
 
-/// How long a result stays valid on an instance with this many tenants: `proof_ms` for every thousand, rounded up.
+/// How long a result stays valid on an instance with this many tenants. That is `proof_ms` for up to 1,000 tenants,
+/// twice as long for up to 2,000, and so on.
 pub(crate) fn counts_for_ms(proof_ms: u64, tenants: usize) -> u64 {
     proof_ms * tenants.div_ceil(RENEWED_MAX).max(1) as u64
 }

@@ -24,7 +24,7 @@ pub enum Cause {
     /// The database's schema version differs from the registry's.
     Schema,
     /// The instance has seen a later epoch than the registry's.
-    /// Another registry has controlled it, or this one was restored.
+    /// Either another registry has controlled the instance, or this registry was restored from a backup.
     Epoch,
 }
 
@@ -61,7 +61,8 @@ pub struct Unready {
 /// The result of a login probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// The login succeeded, over TLS and as the tenant's role. `schema_version` is set if the role may read it.
+    /// The login succeeded, over TLS and as the tenant's role. `schema_version` is set if the role may read the
+    /// version.
     In {
         schema_version: Option<u32>,
     },
@@ -121,10 +122,11 @@ impl ReportReadiness {
     }
 }
 
-/// The changes of readiness between an agent's probes and State. `None` if there are none.
+/// Compares an agent's probe results with State, and lists the tenants whose readiness has changed. Returns `None` if
+/// nothing has changed.
 ///
-/// `held` is the latest epoch that the agent has seen. It is normal for that to be below the group's, because the agent
-/// learns a new epoch with its next order.
+/// `held` is the latest epoch that the agent has seen. It is normal for `held` to be below the group's epoch, because
+/// the agent learns of a new epoch only with its next order.
 pub fn delta(
     state: &State,
     agent: &Name,
@@ -149,8 +151,8 @@ pub fn delta(
                 (Some(Cause::Epoch), why)
             }
             ProbeOutcome::In { schema_version } => {
-                // Ignore a version mismatch during a migration, because each file commits before the registry learns
-                // of it.
+                // Ignore a version mismatch during a migration. Each migration file commits in the database before
+                // the registry records the new version.
                 let is_migrating =
                     state.holder(&id).is_some_and(|o| o.kind == crate::machine::operation::Kind::Migrate);
                 match schema_version.filter(|found| *found != tenant.schema.applied && !is_migrating) {
@@ -179,7 +181,8 @@ pub fn delta(
     (!turned.is_empty()).then(|| ReportReadiness { agent: agent.clone(), epoch: group.epoch, turned })
 }
 
-/// Stores changes of readiness. A repeated change, or one for a tenant that is not on the group, has no effect.
+/// Stores changes of readiness. A change is ignored if it is already stored, or if its tenant is not on the agent's
+/// group.
 pub fn report(state: &mut State, at: Stamp, order: ReportReadiness) -> Result<Change, Refusal> {
     if order.turned.len() > TURNED_MAX {
         let why = format!("has {}; at most {TURNED_MAX} are allowed", order.turned.len());

@@ -1,4 +1,4 @@
-//! Stored policies, and the life of an approval.
+//! Tests of stored policies, and of how approvals are requested, decided and used.
 
 use reeve_domain::access::identity::{self, token};
 use reeve_domain::access::policy::approval::{self, Decide, Request, Status};
@@ -71,7 +71,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// Adds each policy command, and each of its refusals, to the full log.
+/// Adds each policy command, and each way that it can be refused, to the log that `full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     let refused = [
         Command::Policy(Order::Remove { name: name("none") }),
@@ -113,7 +113,7 @@ fn assert_refused(result: Result<(), String>, why: &str) {
 }
 
 #[test]
-fn an_approval_is_used_once_and_only_by_a_change_that_happens() {
+fn an_approval_works_once_and_a_refused_change_does_not_use_it_up() {
     let mut world = hospital();
     by(&mut world, BOB, request(1, Action::DeleteTenant)).unwrap();
     assert_refused(use_approval(&mut world, BOB, 1, 1), "is pending");
@@ -185,7 +185,7 @@ fn approvals_are_bounded() {
 }
 
 #[test]
-fn a_new_policy_refuses_only_commands_authorized_under_the_old_policies() {
+fn a_policy_change_refuses_pending_commands_of_people_but_not_of_agents_or_controllers() {
     let mut world = hospital();
     let fence = Command::FenceGroup { group: name("vn-1") };
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());

@@ -91,12 +91,12 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
     assert!(enrolls(&mut world, enroll(3, 3, None)));
     assert!(
         world.state.principals[PODS].anew.is_some(),
-        "the new enrollment must be recorded, or earlier certificates would work again"
+        "the new enrollment must be recorded, or certificates from before the revocation would work again"
     );
 }
 
 #[test]
-fn no_later_token_gives_an_earlier_one_more_tenants() {
+fn a_new_token_with_the_same_name_cannot_widen_the_tenants_of_an_existing_token() {
     let mut world = crate::backup::fixture::cluster();
     world.say(create(1, &[1], None)).outcome.unwrap();
     for tenants in [&[][..], &[2], &[1, 2]] {

@@ -69,10 +69,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     orders.map(|(what, order)| (what, Command::Identity(order))).into()
 }
 
-/// The part of the full log in which tokens and sessions are created and ended.
+/// Adds the commands that create and end tokens and sessions to the log that `full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     for (what, command) in commands() {
-        // This command would be refused, with a kind of refusal that State never stores, so the log leaves it out.
+        // Skip `Identity.parent`. It would be refused, and State never stores that kind of refusal.
         if what != "Identity.parent" {
             world.say(command);
         }
@@ -172,7 +172,7 @@ fn a_link_works_once_and_only_until_it_expires() {
     assert_eq!(run(&mut world, "", redeem(1, 3)), Ok(()), "a repeated proposal");
     assert_eq!(run(&mut world, "", redeem(1, 4)), Err(Refusal::TokenInvalid));
     assert_eq!(run(&mut world, "", redeem(3, 4)), Err(Refusal::TokenInvalid), "a cookie is not a link");
-    assert!(run(&mut world, ADMIN, link(5, Some(3))).is_err(), "a browser session creates no link");
+    assert!(run(&mut world, ADMIN, link(5, Some(3))).is_err(), "a browser session cannot create a link");
     world.now += 2 * MINUTE;
     assert_eq!(run(&mut world, "", redeem(2, 4)), Err(Refusal::TokenInvalid));
     assert!(is_open(&world, Kind::Browser, 3) && !is_open(&world, Kind::Browser, 4));
@@ -237,7 +237,7 @@ fn a_link_from_single_sign_on_neither_outlives_nor_renews_the_sign_in() {
 }
 
 #[test]
-fn a_sign_in_takes_over_no_other_principal() {
+fn a_sign_in_cannot_take_over_another_principal() {
     let mut world = TestCluster::with_regions(&[]);
     run(&mut world, "", Order::SignIn(vera(1, Role::Auditor))).unwrap();
     let own = vera(0, Role::Admin).principal;
@@ -262,7 +262,7 @@ fn a_sign_in_takes_over_no_other_principal() {
 }
 
 #[test]
-fn a_change_of_role_or_groups_or_a_revocation_ends_earlier_sign_ins() {
+fn earlier_sign_ins_end_on_revocation_or_when_the_role_or_groups_change() {
     let mut world = TestCluster::with_regions(&[]);
     let id = vera(0, Role::Admin).principal;
     let open =
@@ -307,7 +307,7 @@ fn one_person_has_a_bounded_number_of_sessions() {
 }
 
 #[test]
-fn creators_are_followed_through_invitations_and_tokens() {
+fn a_principals_creators_are_traced_through_invitations_and_tokens() {
     let mut world = TestCluster::with_regions(&[]);
     enroll_bob(&mut world, "00000000000b");
     run(&mut world, BOB, Order::CreateToken(create_token(1, Role::Operator))).unwrap();

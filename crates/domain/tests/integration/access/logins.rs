@@ -79,7 +79,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// The part of the full log in which logins are created, reported and ended.
+/// Adds the commands that create, report and end logins to the log that `full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     let served: Vec<_> = world.state.tenants.keys().cloned().collect();
@@ -93,7 +93,7 @@ pub fn add_to_log(world: &mut TestCluster) {
 }
 
 #[test]
-fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
+fn a_login_needs_an_active_tenant_and_upgraded_agents_and_has_a_limited_duration() {
     assert_refused(cluster().say(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
     let mut world = world();
     assert_refused(world.say(create(order(1, DAY + 1))).outcome, "24 hours");
@@ -120,7 +120,7 @@ fn a_login_needs_a_served_tenant_new_agents_and_a_bounded_time() {
 }
 
 #[test]
-fn a_login_ends_with_its_owners_rights() {
+fn a_login_ends_when_its_owner_loses_access() {
     let mut world = world();
     as_service(&mut world, create(order(1, HOUR))).unwrap();
     let now = world.now;
@@ -184,7 +184,7 @@ fn a_login_does_not_outlast_the_session_or_token_that_asked_for_it() {
 }
 
 #[test]
-fn only_its_primary_reports_a_login_and_only_its_owner_releases_it() {
+fn a_login_is_reported_only_by_the_tenants_primary_and_released_only_by_its_owner() {
     let mut world = world();
     for number in [1, 2] {
         as_service(&mut world, create(order(number, HOUR))).unwrap();

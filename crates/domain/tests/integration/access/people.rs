@@ -1,4 +1,4 @@
-//! People's profiles, and sessions that the identity provider ends.
+//! Tests of people's profiles, and of sessions that are ended by the identity provider.
 
 use reeve_domain::access::identity::profile::{Profile, Update};
 use reeve_domain::access::identity::provider_session::{self, Logout, ProviderSession, Refresh, Withdraw};
@@ -136,7 +136,7 @@ fn a_logout_ends_the_sessions_that_it_names_and_no_later_ones() {
 }
 
 #[test]
-fn a_replaced_refresh_token_is_kept_even_if_the_check_must_be_repeated() {
+fn a_new_refresh_token_is_stored_even_if_the_session_was_not_confirmed() {
     let mut world = cluster_after([sign_in(1, "")]);
     world.now += 60_000;
     world.say(refresh(false));

@@ -63,7 +63,7 @@ fn every_flipped_byte_is_found() {
 }
 
 #[test]
-fn a_record_left_out_doubled_swapped_or_cut_off_is_found() {
+fn missing_duplicated_or_reordered_records_are_detected() {
     let (world, records) = records();
     let last = records.len() - 1;
     let mut missing = records.clone();

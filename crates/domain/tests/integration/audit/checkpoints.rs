@@ -1,4 +1,4 @@
-//! When checkpoints are due and overdue, their settings, their key, and which tenants' records are held.
+//! Tests of audit checkpoints: their schedule, their settings, their signing key, and legal holds on audit records.
 
 use reeve_domain::audit::checkpoint::{self, KEY_AAD, Lock, Order, SigningKey, Written};
 use reeve_domain::backup::{self, policy};
@@ -84,7 +84,7 @@ fn only_a_fleet_that_has_changed_gets_checkpoints() {
 }
 
 #[test]
-fn a_request_stays_until_a_checkpoint_covers_it_and_a_failure_is_recorded_once() {
+fn a_requested_checkpoint_stays_due_until_written_and_a_failure_is_recorded_once() {
     let mut world = cluster();
     send(&mut world, key(1)).unwrap();
     let earlier = world.state.revision;

@@ -52,7 +52,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn a_regions_store_has_no_fallback_and_residency_checks_every_store_that_holds_its_records() {
+fn a_regional_store_has_no_fallback_and_the_residency_check_includes_earlier_stores() {
     for (_, command) in commands() {
         assert_eq!(version::since(&command), version::RELEASE_0_3);
     }
@@ -71,7 +71,7 @@ fn a_regions_store_has_no_fallback_and_residency_checks_every_store_that_holds_i
     assert_eq!([chosen(&world, "vn"), chosen(&world, "eu")], [Ok(Some(name("vn"))), Ok(None)]);
     assert_eq!(regional::holding(&world.state, Some(&name("vn"))), [&used("vn"), &used("eu")]);
     assert_eq!(regional::holding(&world.state, Some(&name("eu"))), [&used("eu")]);
-    // The records that `vn` wrote earlier stay in the fleet's store, in `eu`, until they expire.
+    // The earlier records of region `vn` stay in the fleet's store until they expire. That store is in region `eu`.
     expect(&world, "residency", Outcome::Failed, "audit store eu");
     world.now += 2_193 * DAY;
     expect(&world, "residency", Outcome::Passed, "on every registry node and in store eu in region eu");
@@ -90,7 +90,7 @@ fn a_regions_store_has_no_fallback_and_residency_checks_every_store_that_holds_i
 }
 
 #[test]
-fn a_loss_raises_an_alert_until_it_is_repaired_or_accepted() {
+fn damage_to_an_audit_store_raises_an_alert_until_it_is_repaired_or_accepted() {
     let mut world = cluster();
     let is_due =
         |world: &TestCluster, later: u64| verification::is_due(&world.state, Stamp(world.now + later));

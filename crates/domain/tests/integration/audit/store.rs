@@ -68,7 +68,7 @@ fn heads_and_positions_only_advance() {
 }
 
 #[test]
-fn the_store_is_the_named_one_then_the_one_in_use_then_the_oldest() {
+fn the_configured_store_is_preferred_then_the_store_in_use_then_the_oldest_store() {
     let none = choose(&TestCluster::hospital().state, "").unwrap_err();
     assert!(none.contains("backup store add"), "{none}");
     let mut world = cluster();
@@ -104,7 +104,7 @@ fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
 }
 
 #[test]
-fn each_fault_has_its_alert_and_its_caveat() {
+fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
     let mut world = cluster();
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
@@ -154,7 +154,7 @@ fn each_fault_has_its_alert_and_its_caveat() {
 }
 
 #[test]
-fn only_a_parts_exact_object_name_parses() {
+fn the_object_name_of_a_part_parses_only_in_its_exact_form() {
     for tenant in [None, Some(tenant(1))] {
         let part = PartName {
             last: Stamp(1_795_472_100_009),
@@ -204,7 +204,7 @@ fn filters_match_whole_names_and_first_words() {
 }
 
 #[test]
-fn pages_show_each_event_once_wherever_a_source_stops() {
+fn paging_shows_each_event_once_even_if_reading_a_source_stops_early() {
     for (size, budget) in [(3, 100), (100, 2), (1, 1), (4, 3)] {
         let (mut before, mut shown) = (Some(start_of(Stamp(18))), Vec::new());
         while let Some(key) = before {

@@ -67,7 +67,7 @@ fn upgrade(world: &mut TestCluster, agent: &str) {
 }
 
 #[test]
-fn only_harmless_settings_are_accepted_and_only_at_version_10() {
+fn only_harmless_settings_are_accepted_and_they_need_cluster_version_10() {
     assert_eq!(check("TimeZone", "UTC").as_deref(), Ok("timezone"));
     for name in ["role", "lo_compat_privileges", "temp_file_limit", "app.secret", ""] {
         assert_eq!(check(name, "x"), Err(SettingError::Name), "{name}");
@@ -124,7 +124,7 @@ fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
 }
 
 #[test]
-fn a_channel_keeps_allowing_large_objects_and_needs_a_new_agent_for_that() {
+fn large_objects_stay_allowed_on_a_channel_and_need_an_upgraded_agent() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[]);
     world.push("a", push_of("a")).unwrap();
@@ -143,7 +143,7 @@ fn a_channel_keeps_allowing_large_objects_and_needs_a_new_agent_for_that() {
 }
 
 #[test]
-fn a_channel_keeps_its_settings_and_needs_a_new_agent_for_them() {
+fn channel_settings_survive_later_pushes_and_need_an_upgraded_agent() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[]);
     world.push("a", with_channel_settings(&["app"], "app.first")).unwrap();
@@ -164,7 +164,7 @@ fn a_channel_keeps_its_settings_and_needs_a_new_agent_for_them() {
 }
 
 #[test]
-fn a_channel_cannot_use_system_schemas_or_odd_names() {
+fn a_channel_cannot_use_system_schemas_or_invalid_names() {
     for bad in ["", "$user", "a,b", "a\"b", "pg_temp", "_reeve", &"a".repeat(64)] {
         assert!(check_schema(bad).is_err() && check_table(&format!("{bad}.t")).is_err(), "{bad}");
     }

@@ -28,7 +28,7 @@ pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> bac
     })
 }
 
-/// The report of a load that has accepted a difference.
+/// Returns the report of a load step that found and accepted one difference from the source database.
 pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> Command {
     let mut report = world.step_report(operation, Outcome::Done).unwrap();
     let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {
@@ -38,7 +38,8 @@ pub fn loaded_with_difference(world: &TestCluster, operation: &OperationId) -> C
     Command::ReportStep(report)
 }
 
-/// Returns a load's report in which one schema version is missing from the database, but the next one is applied.
+/// Returns the report of a load step whose database has a gap: one schema version is missing, but the next version is
+/// applied.
 pub fn loaded_with_gap(world: &TestCluster, operation: &OperationId) -> Command {
     let mut report = world.step_report(operation, Outcome::Done).unwrap();
     let Some(StepResult::DatabaseLoaded(loaded)) = &mut report.result else {

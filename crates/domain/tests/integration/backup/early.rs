@@ -1,4 +1,4 @@
-//! First backups, and drills of new schema versions.
+//! Tests the first backup of a new tenant, and the restore drill of a new schema version.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ fn settled() -> TestCluster {
 }
 
 #[test]
-fn a_new_tenant_is_backed_up_within_minutes_and_then_at_its_own_time() {
+fn a_new_tenant_is_backed_up_within_minutes_and_then_on_its_regular_schedule() {
     let mut world = settled();
     onboard(&mut world, 7);
     let next = |world: &TestCluster| {
@@ -104,7 +104,7 @@ fn each_schema_version_is_drilled_on_one_tenant() {
 }
 
 #[test]
-fn ten_thousand_tenants_without_a_backup_start_a_few_at_a_time_and_a_new_one_goes_first() {
+fn first_backups_of_ten_thousand_tenants_start_a_few_at_a_time_newest_tenant_first() {
     let mut world = cluster();
     let groups: Vec<String> = (2..=20).map(|number| format!("vn-{number}")).collect();
     for group in &groups {

@@ -1,4 +1,4 @@
-//! A cluster with backup stores, and simulated agents that report the step outcomes that a test chooses.
+//! A cluster with backup stores and simulated agents. Each test chooses which step outcomes the agents report.
 
 use reeve_domain::backup::deleted::{Identity, Undelete};
 use reeve_domain::backup::restore::{Loaded, Point, Replace, Undo};
@@ -24,7 +24,8 @@ pub const SLOT_LSN: u64 = 0x1_0000_0028;
 pub const VERIFIER: &str = "SCRAM-SHA-256$4096:c2FsdA==$c3RvcmVk:c2VydmVy";
 const AGENTS: [&str; 2] = ["vn-1", "eu-1"];
 
-/// Tenants 1 (cho-ray) and 2 (bach-mai) in `vn`, which has a store, and 3 (charite) in `eu`, which has none.
+/// Returns a cluster with tenants 1 (cho-ray) and 2 (bach-mai) in region `vn`, and tenant 3 (charite) in region `eu`.
+/// Only `vn` has a backup store.
 pub fn cluster() -> TestCluster {
     let mut world = TestCluster::hospital();
     for agent in AGENTS {
@@ -268,7 +269,7 @@ impl TestCluster {
         }
     }
 
-    /// Lets every remaining step succeed, forwards or as an undo.
+    /// Reports success for every remaining step, including undo steps.
     pub fn finish(&mut self, operation: &OperationId) -> Status {
         while let Some(report) = self.step_report(operation, Outcome::Done) {
             self.say_report(report).outcome.unwrap();

@@ -43,7 +43,7 @@ fn owners_of_point_in_time_backups(world: &TestCluster, number: u64) -> Vec<reev
 }
 
 #[test]
-fn a_deleted_tenant_is_restored_up_to_when_its_deletion_began() {
+fn a_deleted_tenant_can_be_restored_only_to_a_time_before_its_deletion_began() {
     for skip_backup in [false, true] {
         let (mut world, before) = after_a_deletion(version::RELEASE_0_2, skip_backup);
         assert_refused(copy(&mut world, 1, before + 90_000, 7), "it was deleted");
@@ -56,7 +56,7 @@ fn a_deleted_tenant_is_restored_up_to_when_its_deletion_began() {
 }
 
 #[test]
-fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
+fn a_tenant_that_was_given_up_is_restored_from_the_archive_of_its_lost_group() {
     let mut world = archiving();
     let start = world.now;
     world.now += HOUR;
@@ -75,7 +75,8 @@ fn a_tenant_that_was_given_up_is_restored_from_its_lost_groups_archive() {
     let given_up = world.now;
     world.now += HOUR;
     assert_refused(copy(&mut world, 1, given_up + 1, 7), "outside the window");
-    // A time after the last report is accepted, because the archive may have grown since that report.
+    // A restore time after the archive's last reported range is accepted, because the archive may have grown since
+    // the agent's report.
     let operation = copy(&mut world, 1, start + 1_001, 7).unwrap();
     assert_eq!(world.finish(&operation), Status::Done);
 }
@@ -125,7 +126,7 @@ fn a_deleted_tenant_without_backups_is_forgotten_when_its_wal_or_its_retention_e
 }
 
 #[test]
-fn a_tenant_that_lived_only_during_a_stall_is_remembered_until_the_archive_has_a_gap() {
+fn a_tenant_created_and_deleted_while_archiving_stalled_is_restorable_unless_wal_was_lost() {
     for has_gap in [false, true] {
         let mut world = archiving();
         let created = world.state.tenants[&tenant(1)].created.0;

@@ -1,4 +1,4 @@
-//! The values for the golden files of backups.
+//! Sample backup commands and states, which are compared with the golden files.
 
 use reeve_domain::backup::deleted::{self, give_up};
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};

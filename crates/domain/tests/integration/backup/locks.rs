@@ -34,7 +34,7 @@ fn a_backup_runs_together_with_a_scan_but_not_with_a_restore() {
 }
 
 #[test]
-fn a_scheduled_backup_gives_way_to_a_restore() {
+fn a_restore_preempts_a_scheduled_backup() {
     let mut world = cluster();
     world.back_up(1);
     world.now += DAY + HOUR;
@@ -92,7 +92,8 @@ fn a_backup_runs_on_a_readable_standby_and_falls_back_to_the_primary() {
     assert_eq!(assignee(&world, &failed), StepAssignee::Agent(name("vn-1")));
     assert_eq!(world.finish(&failed), Status::Done);
 
-    // A standby reports `Retry` when a recovery conflict cancels its dump. The primary then takes over too.
+    // A standby reports `Retry` when a recovery conflict cancels its dump. In that case, too, the backup moves to the
+    // primary.
     let cancelled = world.start_backup(1).unwrap();
     assert_eq!(assignee(&world, &cancelled), StepAssignee::Agent(name("vn-3")));
     let report = world.step_report(&cancelled, Outcome::Retry).unwrap();

@@ -100,7 +100,7 @@ fn able_to_mask() -> TestCluster {
 }
 
 #[test]
-fn rule_kinds_of_release_0_3_are_gated_and_weak_ones_count_as_unmasked() {
+fn newer_mask_rules_need_release_0_3_and_weak_rules_count_as_unmasked() {
     for (word, value, days, is_new, is_plain) in [
         ("keep", "", 0, false, true),
         ("shift", "", 9, false, false),
@@ -179,7 +179,7 @@ fn a_masking_key_is_rewrapped_while_it_is_needed_and_then_removed() {
     world.finish(&export);
     world.fail_at(&world.operation(7), Goal::LoadDatabase, "MASK_RULES");
     assert!(world.state.masks.is_empty() && envelopes::count(&world.state.operations).is_empty());
-    assert_eq!(world.catalog(1).restore_failure, None, "the rules failed, not the backup");
+    assert_eq!(world.catalog(1).restore_failure, None, "the masking rules failed, not the backup");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn upgraded_cluster_removes_the_rules_of_a_finished_operation() {
 }
 
 #[test]
-fn only_a_copy_expires_and_not_while_it_has_a_legal_hold() {
+fn only_copies_can_expire_and_a_legal_hold_prevents_expiry() {
     let mut world = able_to_mask();
     assert_refused(world.backup(set_expiry(1, Some(DAY), "cho-ray")), "only a copy can expire");
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
@@ -229,7 +229,7 @@ fn only_a_copy_expires_and_not_while_it_has_a_legal_hold() {
 }
 
 #[test]
-fn a_restored_registry_deletes_no_copy() {
+fn a_registry_restore_clears_the_expiry_of_copies() {
     let mut world = able_to_mask();
     world.backup(make_copy(1, 7, Point::Latest)).unwrap();
     world.finish(&world.operation(7));

@@ -10,7 +10,7 @@ use super::fixture::*;
 use crate::fixture::name;
 
 #[test]
-fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
+fn removing_a_backup_is_refused_under_a_legal_hold_or_if_it_is_in_use_or_the_last_one() {
     let mut world = cluster();
     let [old, new] = [(); 2].map(|()| world.back_up(1));
     assert_refused(world.start_remove(2, &old, true), "has no backup");
@@ -31,7 +31,7 @@ fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
     assert_refused(world.start_remove(1, &old, true), "is using backup");
     world.finish(&restore);
 
-    // While one backup is being removed, the other counts as the only one.
+    // While `new` is being removed, `old` counts as the only usable backup.
     let failed = world.start_remove(1, &new, false).unwrap();
     assert_refused(world.start_remove(1, &old, false), "only usable backup");
     assert_refused(world.start_restore(1, Point::Backup(new.clone())), "has no backup");
@@ -46,7 +46,7 @@ fn one_backup_is_removed_unless_it_is_held_in_use_or_the_only_one() {
 }
 
 #[test]
-fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() {
+fn removing_the_last_backup_of_a_deleted_tenant_needs_a_group_in_the_region_of_the_store() {
     let mut world = cluster();
     let delete = world.start_delete(1, false).unwrap();
     world.finish(&delete);
@@ -61,8 +61,8 @@ fn a_deleted_tenants_last_backup_is_removed_by_a_group_that_reaches_the_store() 
     assert_eq!(world.finish(&removal), Status::Done);
     assert!(world.state.backups.is_empty());
 
-    // The store still holds the tenant's key, so it still counts as having backups. An empty folder at its path is
-    // then recognized as a missing mount.
+    // The store still holds the tenant's key, so `has_backups` stays true. If the store's folder is later found
+    // empty, Reeve can tell that the store is not mounted.
     let store = world.state.backup_stores.keys().next().unwrap().clone();
     assert!(reeve_domain::tenant::erasure::erase::has_backups(&world.state, &store));
 }

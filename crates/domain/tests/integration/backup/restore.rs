@@ -1,4 +1,4 @@
-//! Restoring in place, undoing that, restoring into a new tenant, and recovering from a lost group.
+//! Restoring in place, undoing a restore, restoring into a new tenant, and recovering from a lost group.
 
 use reeve_domain::backup::restore::{CloneTenant, Import, KEPT_MAX, Point, Recover, Replace};
 use reeve_domain::backup::retention::expire;
@@ -164,7 +164,7 @@ fn recover(world: &mut TestCluster, number: u64, to: &str) -> Result<OperationId
 }
 
 #[test]
-fn a_tenant_of_a_fenced_group_is_recovered_in_a_region_that_it_allows() {
+fn a_tenant_of_a_fenced_group_is_recovered_only_into_an_allowed_region() {
     let mut world = cluster();
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -192,7 +192,7 @@ fn a_tenant_of_a_fenced_group_is_recovered_in_a_region_that_it_allows() {
 }
 
 #[test]
-fn a_restore_that_was_open_in_a_registry_backup_is_not_repeated() {
+fn a_registry_restore_ends_an_open_tenant_restore_instead_of_repeating_it() {
     let mut world = cluster();
     world.back_up(1);
     let operation = world.start_restore(1, Point::Latest).unwrap();

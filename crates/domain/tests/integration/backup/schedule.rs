@@ -47,8 +47,8 @@ fn two_years_of_the_schedule_keep_daily_weekly_monthly_and_yearly_backups() {
         let reviewed = retention::review(&world.state, &tenant(number), Stamp(world.now));
         reviewed.iter().filter(|(_, reason)| reason.map_or("", |r| r.as_str()) == label).count()
     };
-    // Monthly backups cover this month and the 12 before it. Daily backups cover the last 7 days, but one of those
-    // is the first of this week and so counts as weekly.
+    // Monthly backups cover this month and the 12 before it. Daily backups cover the last 7 days. One of those 7 is
+    // this week's first backup, so it counts as weekly instead.
     assert_eq!(["yearly", "monthly", "weekly", "daily", ""].map(|label| count(2, label)), [0, 13, 5, 6, 0]);
     assert_eq!(["yearly", "monthly"].map(|label| count(1, label)), [2, 12]);
     let drill = world.catalog(1).drill.as_ref().unwrap();
@@ -116,7 +116,7 @@ fn a_backup_is_due_at_once_after_a_restore_and_after_an_undo() {
 }
 
 #[test]
-fn a_cancelled_scheduled_backup_is_no_failure_and_does_not_start_again_at_once() {
+fn a_cancelled_scheduled_backup_is_not_a_failure_and_does_not_restart_at_once() {
     let mut world = cluster();
     world.now += 2 * DAY;
     for operation in world.start_due() {
@@ -144,7 +144,7 @@ fn the_last_verified_backup_never_expires() {
 }
 
 #[test]
-fn an_unreachable_store_marks_nothing_as_damaged_and_a_repaired_backup_counts_again() {
+fn a_store_outage_does_not_mark_a_backup_damaged_and_a_repaired_backup_is_usable_again() {
     let mut world = cluster();
     let backup = world.back_up(1);
     for (code, is_usable) in [("BACKUP_STORE", true), (DAMAGED, false)] {
@@ -158,7 +158,7 @@ fn an_unreachable_store_marks_nothing_as_damaged_and_a_repaired_backup_counts_ag
 }
 
 #[test]
-fn a_backup_that_lacks_its_key_is_neither_damaged_nor_counted() {
+fn a_backup_that_lacks_its_key_is_unusable_but_not_marked_as_damaged() {
     use reeve_domain::backup::restore::Point;
     use reeve_domain::backup::{NO_KEY, Status};
 
@@ -180,7 +180,7 @@ fn a_backup_that_lacks_its_key_is_neither_damaged_nor_counted() {
 }
 
 #[test]
-fn a_hold_stops_expiry_that_has_begun_and_keeps_replaced_databases() {
+fn a_legal_hold_stops_a_running_expiry_and_keeps_replaced_databases() {
     let mut world = cluster();
     world.set_policy(keep_nothing()).unwrap();
     world.back_up(1);
@@ -198,7 +198,7 @@ fn a_hold_stops_expiry_that_has_begun_and_keeps_replaced_databases() {
 }
 
 #[test]
-fn a_backup_that_is_being_deleted_cannot_be_restored_and_a_failed_expiry_waits() {
+fn an_expiring_backup_cannot_be_restored_and_a_failed_expiry_is_retried_later() {
     let mut world = cluster();
     world.set_policy(keep_nothing()).unwrap();
     let old = world.back_up(1);
@@ -213,7 +213,7 @@ fn a_backup_that_is_being_deleted_cannot_be_restored_and_a_failed_expiry_waits()
 }
 
 #[test]
-fn drills_go_oldest_first_and_a_failed_one_alerts_until_one_passes() {
+fn drills_run_oldest_first_and_a_failed_drill_alerts_until_a_later_drill_passes() {
     let mut world = cluster();
     let no_backups = Update { every_ms: Some(0), ..Update::default() };
     world.set_policy(no_backups).unwrap();

@@ -1,6 +1,6 @@
-//! Who may do what: principals, roles, access policies, sign-in and personal database logins.
+//! Access control: principals, roles, access policies, sign-in and personal database logins.
 //!
-//! `role` decides what each built-in role may do; other modules use its actions to state what their commands require.
+//! `role` lists the actions that each built-in role allows. Other modules name the action that each command requires.
 //! `policy` stores the Cedar policies and the approvals that operators add. Other modules admit and revoke principals
 //! through `principal`.
 

@@ -23,11 +23,12 @@ pub struct Principal {
     pub role: Role,
     pub scope: Scope,
     pub revoked: bool,
-    /// When it enrolled again after being revoked. Certificates issued before then are refused.
+    /// When the principal enrolled again after being revoked. Certificates issued before then are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anew: Option<Stamp>,
     pub created: Stamp,
-    /// Increases with every change of its rights. Commands carry this number, and `apply` checks it again.
+    /// Increases whenever the principal's rights change. A command carries the number that its actor had when the
+    /// command was authorized, and `apply` checks that the number is still current.
     pub rev: u64,
     pub modified: Revision,
 }
@@ -57,7 +58,7 @@ pub struct JoinToken {
     /// See [`MintToken::former`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
-    /// It is for an agent of an external group.
+    /// Whether the token is for an agent of an external group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
 }
@@ -92,7 +93,7 @@ pub struct MintToken {
     /// The token is invalid once that node is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
-    /// It is for an agent of an external group.
+    /// Whether the token is for an agent of an external group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
 }
@@ -115,7 +116,8 @@ impl MintToken {
     }
 }
 
-/// Stores a join token and drops expired ones. The command has no request id, so a repeat is recognized by its secret.
+/// Stores a join token and drops expired tokens. The command has no request id, so a retry is recognized by the
+/// token's secret.
 pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Refusal> {
     if order.ttl_ms == 0 || order.ttl_ms > TOKEN_TTL_MS_MAX {
         return Err(Refusal::field("ttl", "must be between 1 ms and 24 h"));
@@ -134,7 +136,7 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
-    // A node cannot stockpile tokens: its new token replaces its unused one.
+    // A node's new token for rejoining replaces its unused token, so that the node cannot stockpile tokens.
     let is_replaced = |t: &JoinToken| {
         t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
     };
@@ -291,8 +293,10 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedT
 }
 
 /// Records that node `former` has rejoined under the id `successor`. Refuses if `former` was removed or already has a
-/// successor. Also refuses if `former` is itself the successor of a node that is still a member, so that a stolen
-/// certificate cannot add a chain of nodes.
+/// successor.
+///
+/// Also refuses if `former` is itself the successor of a node that is still a member. Otherwise someone with a stolen
+/// node certificate could rejoin again and again, and add a node each time.
 fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
     let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
     let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;
@@ -322,7 +326,7 @@ pub(crate) fn agent_principal(state: &State, agent: &Name) -> String {
     format!("spiffe://{}/agent/{agent}", state.cluster.name)
 }
 
-/// Stores a principal, or replaces the rights of one that enrolls again.
+/// Stores a principal. If the principal already exists, this replaces its rights.
 pub fn admit(state: &mut State, at: Stamp, id: &str, role: Role, scope: Scope) {
     let known = state.principals.get(id);
     let rev = known.map_or(1, |p| p.rev + 1);

@@ -1,4 +1,4 @@
-//! Authorization: roles, actions, and which role may do what. `decide` permits or denies one request.
+//! Authorization: the roles, and the actions that each role allows. `decide` permits or denies one request.
 
 use std::collections::BTreeSet;
 
@@ -59,11 +59,11 @@ pub enum Action {
     PushSchema,
     /// Receiving a dump of a tenant's database.
     ExportTenant,
-    /// Getting a login of one's own that can read a tenant's database.
+    /// Getting a personal login that can read a tenant's database.
     CreateReadOnlyLogin,
-    /// Getting a login of one's own with the privileges of a tenant's application.
+    /// Getting a personal login with the privileges of a tenant's application.
     CreateReadWriteLogin,
-    /// Receiving steps to run, and sending reports and heartbeats, for an agent's own instance.
+    /// Acting as an agent: receiving steps for the agent's own instance, and sending reports and heartbeats.
     ServeAsAgent,
     /// Renewing one's own certificate, and reading one's own identity.
     KnowSelf,
@@ -132,8 +132,8 @@ impl Action {
         }
     }
 
-    /// Whether the caller's scope applies to the action. That is so for the actions on one tenant, and for a schema
-    /// push: a push changes a whole channel, so a caller that is limited to some tenants may not make one.
+    /// Whether the action is checked against the caller's scope. Actions on one tenant are checked. A schema push is
+    /// checked too: it changes a whole channel, so a caller that is limited to some tenants may not push.
     pub fn is_scoped(self) -> bool {
         matches!(
             self,
@@ -194,7 +194,7 @@ pub fn allows(role: Role, action: Action) -> bool {
     }
 }
 
-/// Whether a role that lacks a permission may ask an admin for it, one request at a time.
+/// Whether a role that lacks a permission may ask an admin to approve a single use of that permission.
 pub fn may_request(role: Role, action: Action) -> bool {
     action == Action::CreateReadOnlyLogin && matches!(role, Role::Operator | Role::Auditor)
 }
@@ -227,7 +227,8 @@ pub enum Decision {
     OutOfScope,
 }
 
-/// Checks the role, then the scope. A caller limited to some tenants must name one for any per-tenant action.
+/// Checks the role, then the scope. For a scoped action, a caller that is limited to some tenants must name one of
+/// those tenants.
 pub fn decide(role: Role, scope: &Scope, action: Action, tenant: Option<&TenantId>) -> Decision {
     if !allows(role, action) {
         return Decision::WrongRole;

@@ -6,7 +6,7 @@ use crate::ids::{Revision, Stamp};
 /// Why bytes cannot be decoded as a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A layout that this program does not know.
+    /// The record has a format version that this program does not know.
     #[error("record of version {0}; this program reads version {VERSION}")]
     Version(u16),
     /// The input is too short or too long, or a text field is invalid.

@@ -1,4 +1,5 @@
-//! Signed checkpoints of the audit logs: their key, their schedule, the last one, and the retention of records.
+//! Signed checkpoints of the audit logs. This module keeps the signing key, the schedule, the last checkpoint, and the
+//! retention period of audit records.
 
 use std::collections::BTreeSet;
 
@@ -27,16 +28,16 @@ const RETENTION_DAYS_MAX: u32 = 36_525;
 const EVERY_MS_DEFAULT: u64 = 3_600_000;
 const EVERY_MS_MIN: u64 = 1_000;
 
-/// What the registry remembers of checkpoints.
+/// The registry's state for checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checkpoints {
     /// Created for the first checkpoint, and never replaced.
     pub key: Option<SigningKey>,
-    /// `None`: the default.
+    /// `None` means the default settings.
     pub settings: Option<Settings>,
     pub last: Option<Written>,
-    /// A caller waits for a checkpoint that covers this revision.
+    /// Set while a requested checkpoint is pending. That checkpoint must cover this revision.
     pub requested: Option<Revision>,
     /// The error of the first failed attempt since a checkpoint was last written or requested.
     pub failure: Option<String>,
@@ -63,9 +64,9 @@ pub struct Settings {
 pub struct Written {
     pub number: u64,
     pub at: Stamp,
-    /// It covers the records up to this revision.
+    /// The checkpoint covers the records up to this revision.
     pub revision: Revision,
-    /// The SHA-256 of its object.
+    /// The SHA-256 of the checkpoint's object in the store.
     pub hash: Hash,
     pub store: Name,
     pub lock: Lock,
@@ -99,7 +100,7 @@ pub enum Order {
 }
 
 impl Checkpoints {
-    /// Whether nothing is set, in which case State omits this field.
+    /// Whether nothing is set. An empty value is left out when State is serialized.
     pub fn is_empty(&self) -> bool {
         *self == Checkpoints::default()
     }
@@ -226,20 +227,24 @@ pub fn is_due(state: &State, now: Stamp) -> bool {
         && (state.checkpoints.requested.is_some() || waited_ms(state, now).is_some_and(|ms| ms >= every_ms))
 }
 
-/// Why checkpoints are overdue: records are unsigned after two intervals, or a requested checkpoint has failed.
+/// Why checkpoints are overdue, or `None` if they are not. They are overdue if a requested checkpoint has failed, or
+/// if there are unsigned records and no checkpoint has been written for two intervals.
 pub fn overdue(state: &State, now: Stamp) -> Option<String> {
     let known = &state.checkpoints;
     let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.settings().every_ms);
     let is_refused = known.requested.is_some() && known.failure.is_some();
-    // The leader creates the key before its first attempt to write a checkpoint, so without a key none is overdue.
+    // The leader creates the key before its first attempt to write a checkpoint. Without a key, there has been no
+    // attempt yet, so nothing counts as overdue.
     (known.key.is_some() && (is_late || is_refused)).then(|| match &known.failure {
         Some(failure) => failure.clone(),
         None => "the leader has not finished writing a checkpoint".to_owned(),
     })
 }
 
-/// The time since the last checkpoint, or else since the first store was added. Each checkpoint adds an audit record of
-/// its own. If that is the only unsigned record, this returns `None`, so that an idle fleet writes no checkpoints.
+/// The time since the last checkpoint, or else since the first store was added.
+///
+/// Writing a checkpoint adds an audit record. Returns `None` if that record is the only unsigned one, so that an idle
+/// fleet writes no further checkpoints.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     let known = &state.checkpoints;
     let since = match &known.last {
@@ -250,8 +255,8 @@ fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     Some(now.millis_since(since))
 }
 
-/// The tenants under a legal hold, whose audit records must not expire. For an undeleted tenant this includes its
-/// former ids.
+/// The ids of the tenants that are under a legal hold. Their audit records must not expire. A tenant gets a new id
+/// when it is undeleted, so the result also includes such a tenant's former ids.
 pub fn held(state: &State) -> BTreeSet<TenantId> {
     let mut held = BTreeSet::new();
     let known = state.tenants.keys().chain(state.backups.keys());

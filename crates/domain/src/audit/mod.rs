@@ -1,4 +1,4 @@
-//! The audit logs: the registry's own, and the store that keeps PostgreSQL's audit records.
+//! The two audit logs: the registry's log of changes, and the log of what happened in PostgreSQL.
 //!
 //! The registry's log has one record per change. The command that makes the change also writes the record, and the
 //! records are chained by hash. Other modules add a record with [`append`] and check a chain with [`Verifier`].
@@ -10,7 +10,8 @@
 //! ```
 //!
 //! `store` describes where PostgreSQL's records are kept, and searches both logs. `checkpoint` schedules the signed
-//! checkpoints of both. `detail` is the fixed format in which records name clones, exports and sinks.
+//! checkpoints of both logs. `detail` defines the fixed text format that describes clones, exports and sinks in
+//! records.
 
 mod canonical;
 mod chain;

@@ -13,7 +13,8 @@ use crate::secret::Sealed;
 pub struct Seed {
     #[serde(deserialize_with = "serde_bytes::deserialize")]
     pub salt: [u8; 16],
-    /// The source address and the person's name, encrypted with the shard's audit key. Destroying the key erases them.
+    /// The source address and the person's name, encrypted with the shard's audit key. Destroying that key makes both
+    /// unreadable.
     pub personal: Option<Sealed>,
     /// The reason that the caller gave.
     pub reason: String,
@@ -67,7 +68,7 @@ pub struct RecordFields {
     pub reason: String,
     pub request_id: String,
     pub trace_id: String,
-    /// The salted SHA-256 of the changed object before the change. `after` is the same hash after the change.
+    /// The salted SHA-256 of the object as it was before the change. `after` hashes the object as it is afterwards.
     pub before: Hash,
     pub after: Hash,
     pub salt: [u8; 16],

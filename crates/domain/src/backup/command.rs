@@ -111,7 +111,8 @@ impl Command {
     #[rustfmt::skip]
     pub fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
-        // A command that can destroy a tenant's data, now or by expiry, needs the permission to delete the tenant.
+        // A command needs the permission `DeleteTenant` if it can destroy a tenant's data, either directly or by
+        // making the data expire.
         match self {
             Command::AddStore(order) =>
                 Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))

@@ -1,5 +1,5 @@
-//! The operation that sends a dump of a tenant's database, or a draft of its masking rules, from its agent to the
-//! person who asked for it.
+//! The export operation. The tenant's agent sends the requester either a dump of the tenant's database or a draft of
+//! masking rules for that database.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +42,8 @@ pub struct StartDraft {
 pub struct Export {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<Box<Masking>>,
-    /// Instead of rows, the export sends a draft of masking rules, or the problems found in the rules in `masking`.
+    /// If true, the export sends no rows. It sends a draft of masking rules or, if `masking` is set, the problems that
+    /// it finds in those rules.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draft: bool,
 }

@@ -1,9 +1,9 @@
 //! The catalog of tenants' backups, and the operations that take, verify, expire and restore them.
 //!
-//! The registry holds only what describes a backup. Its data and its key are in a store, which agents read and write.
+//! The registry holds only a backup's metadata. The backup's data and key are in a store, which agents read and write.
 //!
 //! Every command about backups is a variant of [`Command`]. Other modules find a region's `store`, a tenant's `policy`
-//! and a group's `wal_archive` here, and look up a tenant that no longer exists in `deleted`.
+//! and a group's `wal_archive` here. They use `deleted` to look up deleted tenants.
 
 mod command;
 pub mod deleted;
@@ -64,7 +64,7 @@ pub struct Catalog {
     pub deleted: Option<Box<deleted::DeletedTenant>>,
     /// The groups that the tenant was on before, oldest first.
     pub departures: Vec<restore::window::Departure>,
-    /// When a restore, an undo or an online move replaced the database. Cleared once the new one has been backed up.
+    /// When a restore, an undo or an online move replaced the database. Cleared once the new database has a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Stamp>,
     /// Whether the tenant was suspended when its last deletion began.
@@ -73,7 +73,8 @@ pub struct Catalog {
     /// Why the last restore failed. Cleared when a restore or a drill succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_failure: Option<Failure>,
-    /// The groups that held the tenant's database before its deletion, oldest first. An undeleted tenant inherits them.
+    /// The groups that held the tenant's database before the tenant was deleted, oldest first. An undeleted tenant
+    /// inherits this list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<restore::window::Stay>,
 }
@@ -83,7 +84,7 @@ pub struct Catalog {
 #[serde(deny_unknown_fields)]
 pub struct BackupRef {
     pub store: Name,
-    /// The tenant that it was taken of, whose key encrypts it.
+    /// The tenant that was backed up. The backup is encrypted with this tenant's key.
     pub owner: TenantId,
     pub id: BackupId,
 }
@@ -97,7 +98,7 @@ pub struct Backup {
     pub status: Status,
     /// The backup contains everything that was committed by this time.
     pub data_time: Stamp,
-    /// When it was last read in full.
+    /// When the backup was last read in full.
     pub verified: Stamp,
     pub size_bytes: u64,
     pub database_bytes: u64,
@@ -107,10 +108,10 @@ pub struct Backup {
     /// which comes from the dump's migration history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_version: Option<u32>,
-    /// The result of the last attempt to restore it. `None`: it has only been verified by reading it.
+    /// The result of the last attempt to restore the backup. `None` if the backup has only been read, never restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<verify::Load>,
-    /// The backup has been copied to the store that mirrors its own store. See [`store::copy`].
+    /// Whether the backup has been copied to the mirror of its store. See [`store::copy`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copied: bool,
 }
@@ -138,7 +139,8 @@ pub enum Status {
 }
 
 impl Status {
-    /// The status that a backup gets when an operation that read it has failed.
+    /// The new status of a backup that a failed operation tried to read. `None` if the failure does not change the
+    /// status.
     fn after_failure(state: &State, operation: &Operation) -> Option<Status> {
         match operation.reason.as_str() {
             DAMAGED => Some(Status::Damaged),
@@ -176,7 +178,7 @@ impl Backup {
         self.status == Status::Verified && self.kind != Kind::PointInTime
     }
 
-    /// The schema version that its tenant had, by the registry's record.
+    /// The schema version that the registry had recorded for the tenant at the time of the backup.
     fn tenant_version(&self) -> u32 {
         self.applied_version.unwrap_or(self.schema_version)
     }
@@ -200,8 +202,8 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
-    /// The newest backup whose key is missing, unless a later backup is verified. The backups before it probably lack
-    /// the key too.
+    /// The newest backup whose key is missing. `None` if a later backup is verified. When this backup's key is
+    /// missing, the older backups probably cannot be decrypted either.
     fn without_key(&self) -> Option<&Backup> {
         let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
@@ -258,8 +260,8 @@ pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
 /// How many names an agent may ask [`unlisted_databases`] about in one call.
 pub const UNLISTED_QUERY_MAX: usize = 1_000;
 
-/// Of the replaced databases in `names`, returns those that no catalog lists for this group and that no open operation
-/// is creating.
+/// Returns the replaced databases in `names` that the registry does not know. A database is known if its tenant's
+/// catalog lists it for this group, or if an open operation is creating it.
 pub fn unlisted_databases(state: &State, group: &Name, mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| {
         let tenant = name.split("_old_").next().and_then(|id| TenantId::parse(id).ok());
@@ -297,7 +299,7 @@ pub fn find<'a>(state: &'a State, tenant: &TenantId, id: Option<&BackupId>) -> R
 pub(crate) fn edit<T>(state: &mut State, tenant: &TenantId, change: impl FnOnce(&mut Catalog) -> T) -> T {
     let known = state.backups.remove(tenant);
     let mut catalog = known.map(Arc::unwrap_or_clone).unwrap_or_default();
-    // Mark the stores first, because the change may remove a store's last backup.
+    // Set `has_held_backups` before the change, because the change may remove a store's last backup.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3 {
         for name in catalog.backups.iter().map(|backup| &backup.at.store) {
             if let Some(store) = state.backup_stores.get(name).filter(|store| !store.has_held_backups) {

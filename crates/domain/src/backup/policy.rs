@@ -8,7 +8,7 @@ use crate::machine::operation::{self, Cancel, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The most scheduled backups that a policy may keep of one tenant. This bounds the size of State.
+/// The most scheduled backups per tenant that a policy may keep. This bounds the size of State.
 pub const KEPT_BY_POLICY_MAX: u64 = 1_000;
 
 /// When a tenant is backed up, and how long its backups are kept.
@@ -19,13 +19,13 @@ pub struct Policy {
     pub every_ms: u64,
     /// Every backup is kept for this many days.
     pub daily: u32,
-    /// For how many weeks the first backup of each week is kept. `monthly` and `yearly` work the same way.
+    /// The first backup of each week is kept for this many weeks. `monthly` and `yearly` work the same way.
     pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
     /// 0: no scheduled drills.
     pub drill_every_ms: u64,
-    /// How long a database that a restore replaced is kept.
+    /// How long the old database is kept after a restore has replaced it.
     pub keep_replaced_ms: u64,
 }
 
@@ -119,7 +119,7 @@ impl Update {
         parts.join(" ")
     }
 
-    /// The policy that replaces `own`. `None`: `default` applies.
+    /// Applies this update to the policy `own`, and returns the new policy. `None` means that `default` applies.
     fn applied_to(&self, own: Option<Policy>, default: Policy) -> Result<Option<Policy>, Refusal> {
         let own = own.filter(|_| !self.reset);
         if self.values().next().is_none() {

@@ -3,7 +3,7 @@
 //! | Principal | Holds | Created by |
 //! |---|---|---|
 //! | `person/NAME` | a certificate that renews itself, and browser sessions | a join token |
-//! | `sso/NAME` | sessions only, one of which may be a certificate | the first sign-in |
+//! | `sso/NAME` | only sessions, which use a browser cookie or a certificate | the first sign-in |
 //! | `token/NAME` | one bearer token | an admin |
 //!
 //! Each kind has its own namespace, so neither an API token nor a single sign-on user can take an enrolled person's
@@ -41,7 +41,7 @@ pub struct Identities {
     pub invitations: OrdMap<TokenId, String>,
     /// For each enrolled person and service, the creators of the join tokens that it enrolled with.
     pub inviters: OrdMap<String, BTreeSet<String>>,
-    /// Not serialized while empty.
+    /// Enrollment tokens by id. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub enrollment_tokens: OrdMap<TokenId, enrollment::EnrollmentToken>,
     /// People's names and e-mail addresses, by principal. Not serialized while empty.
@@ -50,7 +50,7 @@ pub struct Identities {
     /// The e-mail addresses that each principal had before. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_emails: OrdMap<String, BTreeSet<String>>,
-    /// The provider's side of each session that single sign-on started. Not serialized while empty.
+    /// The identity provider's data for each single sign-on session. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
     /// The principals that entered or confirmed each principal's present e-mail address. There is no entry for an
@@ -170,14 +170,16 @@ impl Command {
     }
 }
 
-/// Whether a principal enrolled with a join token. Only an admin who enrolled that way keeps access when API tokens
-/// have expired and the identity provider is down.
+/// Whether a principal enrolled with a join token, and so is neither an API token nor a single sign-on user. Only an
+/// enrolled admin still has access when all API tokens have expired and the identity provider is down.
 pub fn is_enrolled(state: &State, principal: &str) -> bool {
     !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
 }
 
-/// The principals that may hold this one's credential because they created it: the creator of its API token or of its
-/// join tokens, and their creators in turn. Join tokens from before cluster version 10 have no recorded creator.
+/// The principals that created the API token or the join tokens of `principal`, directly or through other principals.
+/// Any of them could have kept a token's secret, and could use it to act as `principal`.
+///
+/// Join tokens from before cluster version 10 have no recorded creator.
 pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {
     let direct = |id: &str| -> Vec<&'a str> {
         let of_token = state.identities.tokens.get(id).map(|token| &token.creator);
@@ -194,7 +196,7 @@ pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {
     found
 }
 
-/// Records who created a join token, and forgets the tokens that are gone.
+/// Records the creator of a join token. Also removes the entries of join tokens that no longer exist.
 pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
     let token = state.tokens.get(id);
     let is_host = token.is_none_or(|token| matches!(token.role, Role::Node | Role::Agent));
@@ -207,8 +209,9 @@ pub(crate) fn note_invitation(state: &mut State, id: &TokenId, actor: &str) {
     state.identities.invitations = open;
 }
 
-/// Records who created the join token that a principal enrolls with. Earlier inviters are kept unless the principal was
-/// revoked, because the certificates from their tokens still work.
+/// Adds the creator of a join token to the inviters of the principal that enrolls with the token. Earlier inviters
+/// stay on the list, because the certificates issued for their tokens still work. If the principal was revoked, those
+/// certificates are invalid, so the earlier inviters are removed.
 pub(crate) fn note_enrollment(state: &mut State, id: &TokenId, principal: &str) {
     if state.principals.get(principal).is_some_and(|known| known.revoked) {
         state.identities.inviters.remove(principal);

@@ -1,4 +1,4 @@
-//! People's names and e-mail addresses, and which principals belong to one person.
+//! Stores people's names and e-mail addresses, and decides whether two principals belong to the same person.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,11 +12,11 @@ use crate::machine::state::{Change, State};
 
 /// The longest name or address.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The most former addresses kept per principal. The oldest are kept, so a person cannot erase one by changing their
-/// address many times.
+/// The most former addresses that are stored per principal. At the limit, no more are added. A person therefore cannot
+/// push an old address out of the list by changing their address many times.
 const FORMER_EMAILS_MAX: usize = 16;
 
-/// A person's name and e-mail address. People may be able to choose these, so they grant no rights.
+/// A person's name and e-mail address. Neither grants any rights, because a person may be able to choose both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -75,7 +75,7 @@ pub fn is_same_person(state: &State, one: &str, other: &str) -> bool {
     !emails(state, one).is_disjoint(&emails(state, other))
 }
 
-/// The creator of an API token, or else the principal itself.
+/// If `id` is an API token, returns the token's creator. Otherwise returns `id`.
 pub fn holder<'a>(state: &'a State, id: &'a str) -> &'a str {
     let token = state.identities.tokens.get(id);
     token.map_or(id, |token| &token.creator)
@@ -138,7 +138,8 @@ pub(super) fn update(state: &mut State, actor: &str, order: Update) -> Result<Ch
     })
 }
 
-/// Records who entered or confirmed an address, and returns whether that is new. An API token counts as its creator.
+/// Records that the actor entered or confirmed an address, and returns whether the record is new. If the actor is an
+/// API token, the token's creator is recorded instead.
 fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     let (id, email) = (&order.principal, &order.profile.email);
     if email.is_empty() {

@@ -9,11 +9,11 @@ use crate::ids::{SessionId, Stamp};
 use crate::machine::state::{Change, State};
 use crate::secret::Sealed;
 
-/// The provider's side of one session.
+/// The identity provider's data for one session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderSession {
-    /// The hash of the issuer and the client id. The refresh token is used only while they stay the same.
+    /// The hash of the issuer and the client id. If either of them changes, the refresh token is no longer used.
     pub client: Hash,
     /// The hash of the issuer and the claim `sid`.
     pub sid: Option<Hash>,
@@ -29,15 +29,16 @@ pub struct ProviderSession {
     pub groups_in_user_info: bool,
 }
 
-/// Ends sessions because of the provider's answer. Their database logins end with them.
+/// Ends sessions because the provider signed the person out, rejected a refresh token, or changed the person's rights.
+/// The sessions' database logins end too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
-    /// Whether the person has lost access and was not merely signed out. If so, the unused approvals that the person
-    /// gave expire.
+    /// Whether the person has lost access and was not merely signed out. If so, every approval that the person gave
+    /// expires, unless it has already been used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
 }
@@ -49,7 +50,7 @@ pub struct Refresh {
     pub session: SessionId,
     /// The new refresh token, if the provider replaced it.
     pub refresh_token: Option<Sealed>,
-    /// False if the person's groups could not be read afterwards.
+    /// False if the person's groups could not be read from the provider after the refresh.
     pub is_confirmed: bool,
 }
 
@@ -80,7 +81,8 @@ pub fn due(
 }
 
 impl Logout {
-    /// One command for each session that this logout ends. A replayed logout token does not end later sessions.
+    /// One command for each session that this logout ends. Sessions that began after the logout token was issued stay
+    /// open, so replaying the token does not end them.
     pub fn withdrawals(&self, state: &State) -> Vec<Withdraw> {
         let is_named = |(id, own): &(&SessionId, &Session)| {
             let remote = state.identities.provider_sessions.get(*id);
@@ -90,7 +92,7 @@ impl Logout {
                 Some((named, stored)) => named == stored && (is_subject || self.subject.is_none()),
                 None => is_subject,
             };
-            // A session that a sign-in link started needs no command of its own: it ends with its parent session.
+            // A session that was started from a sign-in link ends with its parent session, so it needs no command.
             matches && own.parent.is_none() && remote.is_none_or(|remote| remote.issued_s <= self.issued_s)
         };
         let named = state.identities.sessions.iter().filter(is_named);

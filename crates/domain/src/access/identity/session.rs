@@ -1,4 +1,4 @@
-//! Sessions, and the single-use links that start one in a browser.
+//! Sessions, and the single-use links that start a browser session.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub const PER_PERSON_MAX: usize = 32;
 /// A session's use is recorded at most this many times per idle timeout.
 const TOUCHES_PER_IDLE: u64 = 6;
 
-/// What holds a session's secret.
+/// The kind of a session: a sign-in link, a browser cookie or a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// A sign-in link, which can only start a browser session.
@@ -36,13 +36,14 @@ pub struct Limits {
 #[serde(deny_unknown_fields)]
 pub struct Session {
     pub principal: String,
-    /// The session ends when the principal's rights change, so enrolling a name again cannot revive it.
+    /// The principal's `rev` when the session began. The session ends when that `rev` changes. Enrolling the same name
+    /// again also raises `rev`, so it cannot revive the session.
     pub principal_rev: u64,
     pub kind: Kind,
     /// The hash of the link's secret, the cookie or the certificate.
     pub secret_hash: Hash,
-    /// For a sign-in link and the browser session that it starts: the session that created the link. Both end when that
-    /// session ends.
+    /// The session that created the sign-in link. The link passes this field on to the browser session that it starts.
+    /// When the parent ends, the link and the browser session end too.
     pub parent: Option<SessionId>,
     /// When the identity provider confirmed the person. None if an enrolled certificate created the link.
     pub signed_in: Option<Stamp>,
@@ -59,7 +60,8 @@ impl Session {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }
 
-    /// Whether the session is idle on every node, allowing for a last use that was too recent to be recorded.
+    /// Whether the session is idle on every node. A use before `touch_due` is not recorded in State, so this assumes
+    /// that the session was used at that time.
     pub fn is_idle_everywhere(&self, now: Stamp) -> bool {
         self.is_idle(self.touch_due(), now)
     }
@@ -188,7 +190,8 @@ pub(super) fn exists(state: &State, secret_hash: &Hash) -> bool {
     state.identities.sessions.contains_key(&id_of(secret_hash))
 }
 
-/// Stores a session, and removes those that have ended or exceed the person's limit.
+/// Stores a session and removes all ended sessions. If the person has too many sessions, this also removes the least
+/// recently used.
 pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     if exists(state, &session.secret_hash) {
         return Change::none();
@@ -211,8 +214,8 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     change
 }
 
-/// Records a use of a session. This does not check the idle limit. The proposing node does, because only that node
-/// knows of the uses that it could not record while there was no quorum.
+/// Records a use of a session. The idle limit is checked by the proposing node, not here. State may lack the uses that
+/// happened while there was no quorum, and only that node knows of them.
 pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {

@@ -13,7 +13,7 @@ use crate::machine::audit_summary::summarize;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The longest part of a principal's name that comes from the user name.
+/// The most bytes of a user name that go into the principal's name.
 const NAME_BYTES_MAX: usize = 40;
 
 /// A person, as the identity provider described them at their last sign-in.
@@ -42,7 +42,7 @@ pub struct SignIn {
     pub details: Option<Box<Details>>,
 }
 
-/// What else the provider sent with a sign-in.
+/// The profile and the session data that the provider sent with a sign-in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Details {
@@ -68,8 +68,9 @@ pub fn subject(issuer: &str, subject: &str) -> Hash {
     digest::of(&(issuer, subject))
 }
 
-/// The principal of a subject. A new principal's name is the user name plus a suffix derived from the subject. Users
-/// may be able to choose their user name, and the suffix keeps them from taking a principal name that a policy trusts.
+/// The principal of a subject. A new principal's name is the user name plus a suffix derived from the subject.
+///
+/// Users may be able to choose their user name. Without the suffix, a user could pick a name that a policy trusts.
 pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     if let Some(known) = known_principal(state, subject) {
         return known.clone();
@@ -116,7 +117,8 @@ pub(super) fn sign_in(state: &mut State, at: Stamp, order: SignIn) -> Result<Cha
     }
     let has_same_role = known.is_some_and(|known| known.role == order.role);
     if !has_same_role || state.identities.people.get(&id) != Some(&order.person) {
-        // This ends the person's earlier sessions, which were granted for other groups.
+        // `admit` raises the principal's `rev`. That ends the person's earlier sessions, which were granted for the
+        // old role and groups.
         principal::admit(state, at, &id, order.role, Scope::Fleet);
         state.identities.people.insert(id.clone(), order.person);
     }

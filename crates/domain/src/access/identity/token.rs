@@ -1,4 +1,4 @@
-//! API tokens. Each is a principal of its own, and is revoked like any other.
+//! API tokens. Each token is a separate principal, and is revoked like any other principal.
 
 use std::collections::BTreeSet;
 

@@ -31,29 +31,29 @@ pub const OPEN_MAX: usize = 200;
 /// The most ended approvals that stay in State. The audit log keeps all of them.
 pub const ENDED_MAX: usize = 100;
 
-/// What needs approval.
+/// A request that needs approval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
     pub id: ApprovalId,
     /// Identifies the call, its fields and the tenants that it concerns.
     pub content: Hash,
-    /// The call's action in policies.
+    /// The name by which policies refer to the call's action.
     pub action: String,
-    /// What the approver's role must allow.
+    /// The action that the approver's role must allow.
     pub permission: Action,
     /// The policy that asks for approval.
     pub policy: String,
-    /// Set if it concerns one existing tenant.
+    /// Set if the request concerns one existing tenant.
     pub tenant: Option<TenantId>,
     /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// The affected tenants. If policies cannot distinguish several tenants, only one of them is listed. Policies about
-    /// approvers are evaluated against this list.
+    /// The affected tenants. Policies about approvers are evaluated against this list. If several tenants look the
+    /// same to the policies, only one of those tenants is listed.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
-    /// What the request would do, as a phrase that follows "asks to". Empty before release 0.3.
+    /// Describes the request, worded to complete the sentence "The requester asks to ...". Empty before release 0.3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub summary: String,
     /// The requester's reason.
@@ -70,7 +70,7 @@ pub struct Approval {
     pub expires: Stamp,
     /// The stored status. `status_at` also accounts for expiry.
     pub status: Status,
-    /// Who approved or rejected it.
+    /// The principal that approved or rejected the request.
     pub decider: String,
     pub reason: String,
 }
@@ -134,8 +134,8 @@ pub struct Decide {
 /// The audit action for reading a tenant's error messages in full. Such messages may quote the tenant's rows.
 pub const READ_ERRORS: &str = "tenant.read_errors";
 
-/// Whether the principal's role may ask for this command but not run it. The command then needs approval even if no
-/// policy requires that.
+/// Whether the principal's role may run this command only with an admin's approval. Such a command needs approval even
+/// if no policy requires it.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
         Command::Witness(record) => record.action == READ_ERRORS,
@@ -163,7 +163,7 @@ pub fn get<'a>(state: &'a State, id: &ApprovalId) -> Result<&'a Approval, Refusa
     known.ok_or_else(|| Refusal::ApprovalNotFound(id.to_string()))
 }
 
-/// Opens an approval. A repeated request reuses the one that is open.
+/// Opens an approval, unless the actor already has an open approval for the same request.
 pub(super) fn request(state: &mut State, at: Stamp, actor: &str, order: Request) -> Result<Change, Refusal> {
     if state.policies.approvals.contains_key(&order.id)
         || matching(state, actor, &order.content).any(|known| known.status_at(state, at).is_open())

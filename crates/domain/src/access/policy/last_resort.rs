@@ -8,8 +8,8 @@ use crate::machine::state::State;
 /// How long an admin who was recovered with the root key may change policies, even if the policies forbid that.
 pub const RECOVERY_MS: u64 = 3_600_000;
 
-/// Whether policies exist and this join token recovers an admin. Such a token is recognized by its creator: a node
-/// creates a join token for a person only when it is given the root key.
+/// Whether policies exist and this join token recovers an admin. A node creates a join token for a person only when
+/// someone presents the root key. So a person's token is a recovery token if its creator is a node.
 pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
     let creator = state.identities.invitations.get(id);
     let creator = creator.and_then(|creator| state.principals.get(creator));

@@ -28,12 +28,12 @@ pub const TEXT_BYTES_MAX: usize = 64 << 10;
 /// The limit on the total size of all policies. Each node parses them again after a change.
 pub const TOTAL_BYTES_MAX: usize = 256 << 10;
 
-/// What the state holds about policies.
+/// The policies and approvals in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policies {
     pub documents: OrdMap<Name, Arc<Document>>,
-    /// Identifies the names and texts of `documents`.
+    /// The hash of the names and texts in `documents`.
     pub digest: Hash,
     /// When `documents` last changed.
     pub changed: Revision,
@@ -76,7 +76,7 @@ pub enum Order {
     RecordRefusal(RefusedCall),
 }
 
-/// A refused call or sign-in, or a summary of several. It only writes an audit record.
+/// A refused call or sign-in, or a summary of several refusals. Applying this command only writes an audit record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RefusedCall {
@@ -145,8 +145,8 @@ fn store(state: &mut State, at: Stamp, actor: &str, name: Name, text: String) ->
     Ok(changed(state, &name))
 }
 
-/// Raises the policy revision. A command that was authorized under the former policies but is not yet applied is then
-/// refused.
+/// Raises the policy revision. As a result, `apply` refuses any pending command that was authorized under the former
+/// policies.
 fn changed(state: &mut State, name: &Name) -> Change {
     let documents = state.policies.documents.iter();
     let texts: Vec<_> = documents.map(|(name, known)| (name, &known.text)).collect();

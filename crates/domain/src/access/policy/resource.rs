@@ -1,4 +1,4 @@
-//! What a policy can know about a tenant.
+//! The attributes of a tenant that policies can test.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::tenant::Tenant;
 #[serde(deny_unknown_fields)]
 pub struct Resource {
     pub slug: String,
-    /// Where its database is.
+    /// The region that the tenant's database is in.
     pub region: String,
     pub labels: BTreeMap<String, String>,
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! audit/marker                                                           shows that the folder is mounted
-//! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   a segment with one of its parts
+//! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   one tenant's part of a segment
 //! audit/postgres/2026-12-29/server/…                                     the same for a part without a tenant
 //! audit/members/MEMBER/ENTRY.v1                                          the segment without any part, written last
 //! ```
@@ -24,13 +24,14 @@ pub const SERVER: &str = "server";
 /// The length of an object's tag, which is the registry's HMAC-SHA-256 of its name and content.
 pub const TAG_BYTES: usize = 32;
 
-/// The folder of a day below [`DAYS`]. Such names sort by time.
+/// The name of a day's subfolder in [`DAYS`]. These names sort by time.
 pub fn day(at: Stamp) -> String {
     let (year, month, day) = at.date();
     format!("{year:04}-{month:02}-{day:02}")
 }
 
-/// The object that lists a member's stored segment with this number.
+/// The name of the object that records a member's segment number `entry`. The object holds the segment without its
+/// parts.
 pub fn entry(member: &Name, entry: u64) -> String {
     format!("{MEMBERS}/{member}/{entry:012}.v1")
 }
@@ -38,17 +39,17 @@ pub fn entry(member: &Name, entry: u64) -> String {
 /// The name of one part's object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartName {
-    /// The time of the part's latest record. `first` is that of its earliest.
+    /// The time of the part's latest record. `first` is the time of its earliest record.
     pub last: Stamp,
     pub first: Stamp,
-    /// Identifies the part. One member's ids sort in the order of its chain.
+    /// Identifies the part. The ids of one member's parts sort in the order of that member's hash chain.
     pub id: String,
     /// `None` if the part concerns the server, or a tenant that the member may not report on.
     pub tenant: Option<TenantId>,
 }
 
 impl PartName {
-    /// The id of the part at `index` in the header of the segment with this hash.
+    /// Builds a part's id. `hash` is the segment's hash, and `index` is the part's position in the segment's header.
     pub fn id(member: &Name, sequence: u64, index: usize, hash: &Hash) -> String {
         let short: String = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{member}_{sequence:012}_{index:04}_{short}")
@@ -60,7 +61,7 @@ impl PartName {
         format!("{DAYS}/{day}/{owner}/{last:013}_{first:013}_{id}.v1")
     }
 
-    /// Accepts only what [`PartName::object`] returns.
+    /// Parses an object's name. Accepts only names in exactly the form that [`PartName::object`] returns.
     pub fn parse(object: &str) -> Option<PartName> {
         let mut folders = object.rsplit('/');
         let mut fields = folders.next()?.strip_suffix(".v1")?.splitn(3, '_');

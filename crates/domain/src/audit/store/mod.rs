@@ -24,7 +24,7 @@ use crate::values::Name;
 /// The resource name of the audit store in audit records.
 pub const RESOURCE: &str = "audit";
 
-/// What the registry remembers of the audit store.
+/// The registry's state for the audit store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditStore {
@@ -56,25 +56,27 @@ impl UsedStore {
         UsedStore { name: store.name.clone(), url: store.url.clone() }
     }
 
-    /// Finds the backup store by URL, because it may have been removed, or added again under another name.
+    /// Finds the backup store, or returns `None` if it was removed. This compares URLs, because the store may have
+    /// been added again under another name.
     pub fn find<'a>(&self, state: &'a State) -> Option<&'a Store> {
         let named = state.backup_stores.get(&self.name).into_iter();
         named.chain(state.backup_stores.values()).find(|store| store.url == self.url)
     }
 }
 
-/// The last segment of a member that is in the store.
+/// A member's last stored segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberHead {
-    /// The registry numbers a member's segments from 1 without gaps, even across chains. See [`layout::entry`].
+    /// The segment's number. The registry numbers a member's segments from 1 without gaps, and keeps counting when the
+    /// member starts a new hash chain. See [`layout::entry`].
     pub entry: u64,
     pub chain_id: String,
     pub sequence: u64,
     pub hash: Hash,
 }
 
-/// A segment that did not follow the one before it.
+/// A break in a member's hash chain: a segment did not continue from the previous segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Break {
@@ -92,7 +94,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Advances each position that is further ahead in `other`.
+    /// Raises the revision and each member's entry to the value in `other`, if that value is higher.
     pub fn advance(&mut self, other: &Position) {
         self.revision = self.revision.max(other.revision);
         for (member, entry) in &other.entries {
@@ -103,7 +105,7 @@ impl Position {
     }
 }
 
-/// What the leader records. Heads and positions only advance.
+/// The commands with which the leader updates the audit store's state. They never move a head or a position back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
@@ -227,7 +229,8 @@ impl Order {
     }
 }
 
-/// Chooses the fleet's audit store: the one that `setting` names, else the one in use, else the oldest non-copy store.
+/// Chooses the fleet's audit store, which is the store that `setting` names. If `setting` is empty, this returns the
+/// store in use, or else the oldest store that is not a copy of another store.
 pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
     let mut stores = state.backup_stores.values();
     if !setting.is_empty() {

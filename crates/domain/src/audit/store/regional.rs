@@ -14,7 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Which store each region has had.
+/// The history of each region's audit store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Regions {
@@ -24,7 +24,7 @@ pub struct Regions {
     pub used: Vec<UsedStore>,
 }
 
-/// Where a region's records have gone since a time.
+/// The store that a region's records go to, starting at `since`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Assignment {
@@ -83,7 +83,8 @@ pub fn present(state: &State) -> impl Iterator<Item = (&Name, &UsedStore)> {
     regions.filter_map(|region| Some((region, state.audit_regions.own(region)?)))
 }
 
-/// The store that a region's records go to. `None`: the fleet's. An error means that they must wait.
+/// The store that a region's records go to. `None` means the fleet's store. An error means that the region's store was
+/// removed, so the records must wait on the members.
 pub fn choose<'a>(state: &'a State, region: &Name) -> Result<Option<&'a Store>, String> {
     let Some(own) = state.audit_regions.own(region) else {
         return Ok(None);
@@ -98,7 +99,7 @@ pub fn choose<'a>(state: &'a State, region: &Name) -> Result<Option<&'a Store>, 
     }
 }
 
-/// The region of a member that is in a group. A standby may be in another region than its group.
+/// A member's region, or `None` if the member is in no group. A standby's region may differ from its group's region.
 pub fn region_of_member<'a>(state: &'a State, member: &Name) -> Option<&'a Name> {
     Some(region_of(state, state.group_of_agent(member)?, member))
 }
@@ -114,7 +115,8 @@ pub fn all(state: &State) -> Vec<&UsedStore> {
     distinct(state.audit_store.used.iter().rev().chain(&state.audit_regions.used))
 }
 
-/// The stores that may hold the records of a region's members. `None` is for a member that was removed.
+/// The stores that may hold the records of a region's members. For a removed member, whose region is unknown, pass
+/// `None` to get all stores.
 pub fn holding<'a>(state: &'a State, region: Option<&Name>) -> Vec<&'a UsedStore> {
     region.map_or_else(|| all(state), |region| written_since(state, region, Stamp(0)))
 }

@@ -24,21 +24,21 @@ pub struct Report {
     /// Signs of tampering: the server's logging settings were changed, or something happened that was not logged.
     pub tampering: Vec<String>,
     pub gaps: Vec<String>,
-    /// Who last opened psql as superuser, if that was in the last hour.
+    /// The last person who opened psql as superuser within the past hour.
     pub emergency_access: Option<String>,
-    /// The time since which the member's segments have been waiting without any of them being stored.
+    /// Set while the member has segments waiting. None of its segments has been stored since this time.
     pub stalled_since: Option<Stamp>,
     /// The member has more segments waiting than it was able to send.
     pub has_backlog: bool,
-    /// Why the last attempt to store its segments failed.
+    /// Why the last attempt to store the member's segments failed.
     pub error: String,
 }
 
-/// The reports that the current leader has received, and the result of its forwarding.
+/// The reports that the current leader has received, and the result of forwarding records to the SIEM.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
     pub members: BTreeMap<Name, Report>,
-    /// The last attempt to forward records. `None` before the first.
+    /// The result of the last attempt to forward records. `None` before the first attempt.
     pub forwarding: Option<Result<(), String>>,
 }
 
@@ -57,7 +57,8 @@ pub(crate) fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
     })
 }
 
-/// Describes the members' records that a search of these tenants cannot see. Empty `tenants` means all tenants.
+/// Returns the caveats for a search of these tenants. Each caveat names members whose records are missing from the
+/// search, and gives the cause. Empty `tenants` means all tenants.
 pub fn not_searched(state: &State, reports: &Reports, tenants: &[TenantId], now: Stamp) -> Vec<String> {
     let is_concerned = |member: &&Member| {
         let may_report = |tenant| super::tenants::may_report(state, &member.name, tenant);

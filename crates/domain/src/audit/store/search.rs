@@ -1,4 +1,5 @@
-//! Searches both audit logs: a common event type, the filter, and the collection of one page of results.
+//! Searches both audit logs. `Event` is a record of either log, `Filter` selects events, and `Hits` collects one page
+//! of results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +89,8 @@ impl Event {
         (self.time, self.id.clone())
     }
 
-    /// The actor. For a sign-in, whose caller has no identity yet, it is the person who signed in.
+    /// The event's actor. The caller of a sign-in has no identity yet, so for a sign-in this returns the person who
+    /// signed in.
     fn principal(&self) -> &str {
         let signed_in = self.session_owner().filter(|_| self.action == "session.sign_in");
         signed_in.unwrap_or(&self.actor)
@@ -106,7 +108,8 @@ impl Event {
         }
     }
 
-    /// The actor for display: the person without the cluster's name, or else the operation, the role or the member.
+    /// The actor for display: the principal's id without the cluster's name. If the event has no principal, this
+    /// returns the operation, the role or the member.
     pub fn by(&self) -> &str {
         let person = profile::short_id(self.principal());
         let known = [person, &self.operation_id, &self.role, &self.member];
@@ -156,7 +159,7 @@ impl Event {
     }
 }
 
-/// What events must match. Its texts are in lower case, and an empty one matches all.
+/// The conditions that an event must match. The strings are in lower case, and an empty string matches every event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     person: String,
@@ -234,7 +237,7 @@ impl Hits {
         Hits { filter, profiles: OrdMap::new(), since, before, size, events: BTreeMap::new(), floor: None }
     }
 
-    /// Sets the principals that the filter's person names, and the names to add to events.
+    /// Sets the principals that match the filter's `person`, and the profiles from which events get people's names.
     pub fn set_people(&mut self, principals: BTreeSet<String>, profiles: OrdMap<String, Profile>) {
         self.filter.principals = principals;
         self.profiles = profiles;
@@ -248,7 +251,7 @@ impl Hits {
         &self.before
     }
 
-    /// A later offer of the same event replaces the earlier one.
+    /// Adds an event if it matches the search. If the same event is offered twice, the second copy replaces the first.
     pub fn offer(&mut self, mut event: Event) {
         event.add_name(&self.profiles);
         let key = event.key();
@@ -276,7 +279,7 @@ impl Hits {
         advances
     }
 
-    /// The page, newest first, and the key below which the next one starts.
+    /// Returns the page's events, newest first, and the `before` key for the next page.
     pub fn finish(self) -> (Vec<Event>, Option<Key>) {
         let floor = self.floor;
         let (mut page, mut bytes) = (Vec::<Event>::new(), 0);

@@ -6,7 +6,8 @@ use crate::machine::operation::{Executor, Operation, StepAssignee};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Whether the member's group has or had a database of the tenant. Records can arrive long after a move or a deletion.
+/// Whether the member's group has or had a database of the tenant. Former groups count because their audit records can
+/// arrive long after the tenant was moved or deleted.
 pub fn may_report(state: &State, member: &Name, tenant: &TenantId) -> bool {
     let Some(group) = state.group_of_agent(member) else {
         return false;

@@ -1,4 +1,4 @@
-//! The schedule on which the leader verifies the audit stores, and what it has found.
+//! The schedule on which the leader verifies the audit stores, and the results of verification.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub(super) const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=90 * DAY_MS;
 /// The interval after a problem or a failure. It is short so that an alert resolves soon after the repair.
 const RETRY_MS: u64 = 3_600_000;
 
-/// What the registry remembers of verifications.
+/// The settings and the latest results of verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verification {
@@ -35,7 +35,7 @@ pub struct Verification {
     pub locks: OrdMap<Name, Lock>,
 }
 
-/// What one verification found missing or changed.
+/// The missing or changed data that one verification found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Problems {
@@ -91,7 +91,7 @@ impl Verification {
     }
 
     pub(super) fn record(&mut self, attempt: Attempt, at: Stamp) {
-        // An attempt that could not read every store does not show that a problem has gone.
+        // If the attempt could not read every store, keep the known problems. They may be in a store that it missed.
         if attempt.error.is_none() || self.problems.is_none() {
             self.problems = attempt.problems;
         }
@@ -126,8 +126,8 @@ pub fn is_due(state: &State, now: Stamp) -> bool {
     waited_ms(state, now).is_some_and(|ms| ms >= pause_ms)
 }
 
-/// Why lost or changed records would go unnoticed: the last verification failed, or none has finished for two
-/// intervals.
+/// Why the audit stores count as unverified: the last verification failed, or no verification has finished for two
+/// intervals. Lost or changed records would go unnoticed in either case.
 pub fn unverified(state: &State, now: Stamp) -> Option<String> {
     let known = &state.audit_verification;
     let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.interval_ms().max(RETRY_MS));

@@ -9,7 +9,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::whole_server;
 
-/// Gives up a tenant of a fenced group. Its backups stay, as after any deletion.
+/// Deletes a tenant of a fenced group without dropping its database. The tenant's backups are kept, as they are after
+/// any deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GiveUp {

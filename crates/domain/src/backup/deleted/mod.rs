@@ -26,13 +26,13 @@ use crate::values::{Cidr, Claim, Name, Slug};
 #[serde(deny_unknown_fields)]
 pub struct DeletedTenant {
     pub at: Stamp,
-    /// The group that it was last on.
+    /// The group that the tenant was last on.
     pub group: Name,
     pub legal_hold: bool,
     pub profile: Profile,
 }
 
-/// What is needed to create a tenant like another one. It holds no secret.
+/// A tenant's settings, from which a clone or an undeleted tenant is created. A profile holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -40,7 +40,7 @@ pub struct Profile {
     pub display_name: String,
     pub regions: Vec<Name>,
     pub class: Class,
-    /// Its claims other than the slug.
+    /// The tenant's claims other than its slug.
     pub claims: Vec<Claim>,
     pub channel: Name,
     pub allowlist: Vec<Cidr>,
@@ -114,14 +114,14 @@ impl Profile {
     }
 }
 
-/// What is remembered of a deleted tenant.
+/// The record of a deleted tenant.
 pub fn get<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a DeletedTenant> {
     let deleted = state.backups.get(tenant)?.deleted.as_deref();
-    // A restore of the registry can find that the tenant exists after all.
+    // After a restore of the registry, a tenant that is recorded as deleted may exist again.
     deleted.filter(|_| !state.tenants.contains_key(tenant))
 }
 
-/// The deleted tenant with this id, or the one with this slug that was deleted last.
+/// Finds a deleted tenant by id or slug. If several had this slug, returns the most recently deleted tenant.
 pub fn find<'a>(state: &'a State, text: &str) -> Option<&'a TenantId> {
     let deleted = state.backups.keys().filter_map(|id| Some((id, get(state, id)?)));
     let named = deleted.filter(|(id, deleted)| id.as_str() == text || deleted.profile.slug.as_str() == text);
@@ -158,14 +158,15 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
         return;
     };
     let was_suspended = tenant.status == tenant::Status::Suspended;
-    // Undelete needs a backup store, so record nothing without one. A cluster without a store may even be at a version
-    // that has no backup catalogs.
+    // Only an undelete uses this status, and an undelete needs a backup store. So record nothing if there is no
+    // store. Such a cluster may even be at a version that has no backup catalogs.
     if !state.backup_stores.is_empty() {
         super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
     }
 }
 
-/// Records a tenant just before it is removed. Its replaced databases have been dropped along with it.
+/// Records a deleted tenant just before it is removed from State. The deletion also dropped the replaced databases on
+/// the tenant's group, so they are removed from the catalog.
 pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     let Ok(profile) = Profile::of(state, &tenant.id) else {
         return;
@@ -252,7 +253,7 @@ impl Workflow for FinalBackup {
             verify::record(state, at, operation, &self.take.backup, load.state == StepState::Done);
         }
         if let Some(status) = self.status.filter(|_| operation.status == operation::Status::Undone) {
-            // This cannot fail: the operation holds the tenant, so it exists.
+            // This cannot fail: the tenant exists, because the operation has locked it.
             let _ = state.set_status(&operation.tenant, at, status);
         }
     }
@@ -270,7 +271,7 @@ impl Workflow for FinalBackup {
     }
 }
 
-/// Brings a deleted tenant back from its last verified backup. It gets a new id, since ids are never used again.
+/// Restores a deleted tenant from its last verified backup. The tenant gets a new id, because ids are never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Undelete {

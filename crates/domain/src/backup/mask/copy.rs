@@ -15,7 +15,7 @@ use crate::tenant::{self, Delete, Tenant};
 pub const LIFETIME_MS_MIN: u64 = 1_000;
 pub const LIFETIME_MS_MAX: u64 = 3_650 * 86_400_000;
 
-/// What is recorded about a copy.
+/// The record of a tenant that is a copy of another tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantCopy {
@@ -34,7 +34,7 @@ pub struct MakeCopy {
     pub lifetime_ms: Option<u64>,
 }
 
-/// Changes when a copy expires.
+/// Changes a copy's expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetExpiry {
@@ -61,7 +61,7 @@ impl MakeCopy {
         MakeCopy { clone, mask: None, lifetime_ms: None }
     }
 
-    /// The detail of its audit record.
+    /// The detail for this command's audit record.
     pub(crate) fn summary(&self) -> String {
         let clone = &self.clone;
         let mut reason = detail::of_clone(clone.slug.as_str(), &clone.point, &clone.original);
@@ -126,7 +126,7 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
 }
 
 /// Cancels every copy's expiry after the registry was restored. An operator may have cancelled an expiry after the
-/// registry's backup was taken, and that copy must not be deleted.
+/// registry's backup was taken. The restored state would lack that change, and the copy would be deleted by mistake.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
     let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));
@@ -143,7 +143,8 @@ pub fn due(state: &State, now: Stamp) -> impl Iterator<Item = &TenantId> {
     state.masks.copies.keys().filter(move |id| is_due(state, id, now))
 }
 
-/// Whether a copy should be deleted now. One that is under a legal hold, or held by an operation, must wait.
+/// Whether a copy should be deleted now. The deletion waits while the copy is under a legal hold or is locked by an
+/// operation.
 fn is_due(state: &State, id: &TenantId, now: Stamp) -> bool {
     let expires = state.masks.copies.get(id).and_then(|copy| copy.expires);
     expires.is_some_and(|expires| expires <= now)

@@ -1,6 +1,7 @@
 //! Masked copies and exports, and copies that expire.
 //!
-//! Only agents see rows, so only they can check rules against columns. The registry just passes the rules on.
+//! Only agents can read a tenant's database, so they check the masking rules against its columns. The registry just
+//! passes the rules on.
 
 pub mod copy;
 pub mod rules;
@@ -18,14 +19,14 @@ use crate::secret::Sealed;
 /// The capability that an agent reports if it can mask.
 pub const CAPABILITY: &str = "mask";
 
-/// What the registry keeps about copies and their keys.
+/// The copies and the masking keys in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Masks {
     /// The tenants that were made as copies of others.
     pub copies: OrdMap<TenantId, copy::TenantCopy>,
-    /// The keys that callers supplied, until their operations end. They are not kept in the operation, because key
-    /// rotation cannot reach an archived operation.
+    /// The masking keys that callers supplied. Each key is removed when its operation ends. The key is not stored in
+    /// the operation, because a rotation of the root key could not re-encrypt it once the operation is archived.
     pub keys: OrdMap<OperationId, Sealed>,
 }
 
@@ -44,7 +45,7 @@ pub struct Request {
 pub struct Masking {
     /// Emptied when the operation ends.
     pub rules: Rules,
-    /// Its key is in [`Masks::keys`].
+    /// Whether the caller supplied a masking key. If so, the key is in [`Masks::keys`].
     pub has_key: bool,
 }
 
@@ -68,7 +69,7 @@ pub fn key_aad(operation: &OperationId) -> String {
     format!("mask_key/{operation}")
 }
 
-/// Refuses a tenant whose primary's agent cannot mask.
+/// Refuses if the agent on the tenant's primary does not support masking.
 pub(crate) fn check_supported(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     let group = state.group(&state.tenant(tenant)?.placement.group)?;
     let primary = group.primary_member();

@@ -6,8 +6,8 @@ use crate::values::Name;
 
 /// The error reason of an operation whose loaded database differs from its source.
 pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
-/// The capability that an agent reports if it records and compares definitions and row hashes, and can accept
-/// differences.
+/// The capability that an agent reports if it can detect and accept differences. To detect them, the agent records and
+/// compares object definitions and row hashes.
 pub const CAPABILITY: &str = "accept_differences";
 /// How many differences an operation keeps.
 pub const KEPT_MAX: usize = 50;

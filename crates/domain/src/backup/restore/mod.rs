@@ -3,9 +3,11 @@
 //! ```text
 //! restore:                            [take_backup] ─► load_database ─► swap_database
 //! undo:                                                                 swap_database
-//! clone, undelete, import, recover:   create roles, an empty database and HBA rules ─► the same ─► checks ─► activate
+//! clone, undelete, import, recover:   create roles, an empty database and HBA rules ─► restore ─► checks ─► activate
 //! ```
-//! An import that follows its source has `receive_changes` and `finish_copy` in place of `swap_database`.
+//! An import can keep applying its source's changes after the dump. It then runs `receive_changes` and `finish_copy`
+//! instead of `swap_database`.
+//!
 //! To restore to a point in time, `take_backup` first replays the WAL on a scratch server and takes an ordinary backup
 //! there.
 
@@ -39,7 +41,7 @@ use crate::values::{Name, Slug};
 /// The most replaced databases that one tenant may have. Each is a full copy on its group's disks.
 pub const KEPT_MAX: usize = 8;
 
-/// What a person asks to restore.
+/// The backup or the point in time that a person asks to restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Point {
@@ -75,7 +77,7 @@ pub enum Source {
         archive: ArchiveRef,
         micros: Option<i64>,
         take: Take,
-        /// If the archive ends before that time, it is restored to its end.
+        /// If true, an archive that ends before `micros` is restored to its end.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         or_end: bool,
     },
@@ -85,7 +87,7 @@ pub enum Source {
     },
     /// A database that an earlier restore replaced.
     Kept(KeptDatabase),
-    /// The whole server of a lost group, restored in place of the target's.
+    /// The whole server of a lost group. It replaces the target group's server.
     Server(ServerRestore),
 }
 
@@ -99,8 +101,8 @@ pub enum Purpose {
     NewTenant(Option<TenantId>),
     /// It becomes the database of a new tenant that replaces the given deleted tenant.
     Undelete(TenantId),
-    /// It recovers a tenant from the lost group `from`. If the operation fails, the tenant goes back to `from` with
-    /// `status`.
+    /// It recovers a tenant from the lost group `from`. If the operation fails, the tenant is placed on `from` again,
+    /// and its status is reset to `status`.
     Recover { from: Name, status: tenant::Status },
 }
 
@@ -128,7 +130,7 @@ pub struct Loaded {
     pub schema_version: u32,
     pub schema_checksum: String,
     pub rows: u64,
-    /// The differences that were accepted, or the first few of many.
+    /// The differences that were accepted. If there are many, only the first few are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<String>,
     /// Schema versions that the database has applied after a gap in its migration history.
@@ -151,7 +153,7 @@ pub struct Replace {
     pub accept_differences: bool,
 }
 
-/// Swaps the last replaced database back in, and keeps the present one in its place.
+/// Swaps the most recently replaced database back in. The current database is then kept as a replaced database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Undo {
@@ -162,7 +164,7 @@ pub struct Undo {
     pub turn: SchedulingOptions,
 }
 
-/// Restores a tenant, which may have been deleted, into a new one.
+/// Restores an existing or deleted tenant into a new tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CloneTenant {
@@ -243,7 +245,8 @@ pub(crate) fn clone_tenant(
         claims: Vec::new(),
         ..Profile::of(state, &order.original)?
     };
-    // Label-based policies that protect the original's data must protect the copy too.
+    // The copy keeps the original's labels only if policies exist. A policy may use those labels to protect the
+    // original's data, and must protect the copy too.
     if !state.policies.are_in_force() {
         profile.labels.clear();
     }
@@ -468,7 +471,8 @@ impl Restore {
         task::start(state, at, actor, new)
     }
 
-    /// Refuses a masked copy from a lost group's archive, which would be replayed unmasked on the copy's host.
+    /// Refuses a masked copy from a lost group's WAL archive, because replaying that archive would put unmasked rows
+    /// on the copy's host.
     fn check_can_mask(&self, state: &State, copy: &TenantId) -> Result<(), Refusal> {
         if matches!(self.source, Source::Archive { .. })
             && self.executor(state, Goal::TakeBackup) == Executor::Primary
@@ -500,8 +504,9 @@ impl Restore {
             .map_or(Ok(()), |why| Err(tenant.wrong_state(&format!("{why}; see `reeve encryption status`"))))
     }
 
-    /// Chooses the agent for a step. An archive is replayed by the primary that writes it, unless its group is fenced,
-    /// because only that primary can flush the latest WAL to the archive on demand.
+    /// Chooses the agent for a step. An archive is replayed by the primary that writes it, because only that primary
+    /// can flush the latest WAL to the archive on demand. If that primary's group is fenced, the tenant's own primary
+    /// replays the archive.
     fn executor(&self, state: &State, goal: Goal) -> Executor {
         match (&self.source, goal) {
             (Source::Archive { archive, .. }, Goal::TakeBackup)
@@ -513,7 +518,7 @@ impl Restore {
         }
     }
 
-    /// Records the new database's schema version, and keeps the one that it replaced.
+    /// Records the new database's schema version. A restore in place also adds the replaced database to the catalog.
     fn swapped(&self, state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
         let tenant = state.tenant(&operation.tenant)?.clone();
         let (version, checksum, brought_back) = match (&self.source, &self.loaded) {
@@ -653,7 +658,7 @@ impl Workflow for Restore {
             verify::record_restore(state, at, operation, tenant);
         }
         if let (Purpose::Recover { from, status }, Status::Undone) = (&self.purpose, operation.status) {
-            // This cannot fail: the operation holds the tenant, so it exists.
+            // These calls cannot fail: the tenant exists, because the operation has locked it.
             let _ = state.set_placement(&operation.tenant, at, from);
             let _ = state.set_status(&operation.tenant, at, *status);
         }

@@ -1,4 +1,4 @@
-//! The times to which a tenant can be restored, and the WAL archive that holds each.
+//! A tenant's restore window: the time ranges to which the tenant can be restored, and the WAL archive for each range.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub struct Departure {
     pub at: Stamp,
 }
 
-/// The period that a database, since dropped, spent on one group.
+/// The period that a deleted tenant's database spent on one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stay {
@@ -41,7 +41,7 @@ pub struct Part<'a> {
     pub range: Range,
     /// The range extends to the present and is still growing.
     pub is_open: bool,
-    /// False for a range that lies after the archive's last report, and that the archive may or may not cover.
+    /// False if the range lies after the last report about the archive. The archive may or may not cover such a range.
     pub is_confirmed: bool,
     /// The range includes the current end of the archive.
     pub holds_end: bool,
@@ -58,7 +58,7 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant, now: Stamp) -> Vec<Part<'a>>
         .collect()
 }
 
-/// Like [`of`], but includes the time before a deletion, for a deleted or undeleted tenant.
+/// Like [`of`]. For a deleted or undeleted tenant, the window also includes the time before the deletion.
 pub fn including_former<'a>(state: &'a State, id: &TenantId, now: Stamp) -> Vec<Part<'a>> {
     let former = deleted_tenants::stays(state, id).iter();
     let mut all: Vec<Part> = former.flat_map(|stay| stay.parts(state, now)).collect();
@@ -154,8 +154,8 @@ pub fn why_closed_of(state: &State, id: &TenantId, now: Stamp) -> Option<String>
     }
 }
 
-/// The part of a tenant's window that contains a time, given in microseconds since the Unix epoch. If no part does, the
-/// refusal lists the times that can be restored.
+/// The part of a tenant's window that contains the time `micros` (microseconds since the Unix epoch). If the time is
+/// outside the window, the refusal lists the ranges that can be restored.
 pub(crate) fn part_at<'a>(
     state: &'a State,
     tenant: &TenantId,
@@ -164,14 +164,14 @@ pub(crate) fn part_at<'a>(
 ) -> Result<Part<'a>, Refusal> {
     let slug = deleted::slug_of(state, tenant)?;
     if deleted::get(state, tenant).is_some() && deleted_tenants::stays(state, tenant).is_empty() {
-        // It had no WAL archive, or was deleted before cluster version 10.
+        // The tenant had no WAL archive, or was deleted before cluster version 10.
         let why = "a deleted tenant can be restored only from a backup";
         return Err(Refusal::field("source.time", why));
     }
     let time = Stamp(micros.unsigned_abs() / 1_000);
     let mut parts = including_former(state, tenant, now);
     let holding = parts.iter().filter(|p| (p.range.from..=p.range.until).contains(&time));
-    // Prefer a confirmed part, and among equals the last.
+    // Prefer a confirmed part. If several parts are equally good, take the last one.
     if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
         return Ok(*part);
     }
@@ -229,7 +229,7 @@ pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Op
     (end >= needed).then(|| archive.at.clone())
 }
 
-/// When a tenant came to its group, if it was on another one before.
+/// When a tenant arrived on its current group. `None` if the tenant has never been on another group.
 pub(crate) fn arrival(state: &State, tenant: &TenantId) -> Option<Stamp> {
     departures(state, tenant).last().map(|left| left.at)
 }

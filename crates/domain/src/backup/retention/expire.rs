@@ -1,6 +1,7 @@
 //! The operation that deletes expired backups, or drops expired replaced databases.
 //!
-//! The change that starts the operation also marks those backups or databases, so that no later restore can use them.
+//! The command that starts the operation also marks the backups or databases as being deleted, so that no later
+//! restore can use them.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +40,7 @@ pub struct Discard {
     pub confirm: String,
 }
 
-/// What is being deleted.
+/// The backups or databases that the operation deletes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expire {
@@ -76,7 +77,8 @@ pub(crate) fn expired_backups<'a>(
     expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()
 }
 
-/// A tenant's replaced databases that may be dropped now. There are none during a restore, which may need one of them.
+/// A tenant's replaced databases that may be dropped now. The list is empty during a restore, because the restore may
+/// need a replaced database.
 pub(crate) fn expired_databases<'a>(
     state: &'a State,
     tenant: &TenantId,
@@ -139,7 +141,8 @@ fn open(state: &mut State, at: Stamp, actor: &str, order: Start, scheduled: bool
 }
 
 impl Expire {
-    /// Marks what is to be deleted, and opens the operation. It deletes either backups or databases.
+    /// Marks the backups or databases as being deleted, and opens the operation. One operation deletes either backups
+    /// or databases, never both.
     pub(crate) fn start(
         self,
         state: &mut State,

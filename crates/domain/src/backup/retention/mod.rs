@@ -9,7 +9,7 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::relocation::move_back;
 
-/// Why a backup is kept. Of several reasons, the one that lasts longest is given.
+/// Why a backup is kept. If several reasons apply, the longest-lasting reason is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeptAs {
     Hold,
@@ -41,7 +41,7 @@ impl KeptAs {
     }
 }
 
-/// Each of a tenant's backups, oldest first, with the reason to keep it. `None`: it has expired.
+/// Each of a tenant's backups, oldest first, with the reason to keep it. The reason is `None` for an expired backup.
 pub fn review<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<(&'a Backup, Option<KeptAs>)> {
     let Some(catalog) = state.backups.get(tenant) else {
         return Vec::new();

@@ -12,7 +12,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// Starts deleting a backup of a tenant, which may have been deleted.
+/// Starts deleting a backup of an existing or deleted tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
@@ -21,7 +21,7 @@ pub struct Start {
     pub backup: BackupId,
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
-    /// Delete it even if it is the tenant's only usable backup.
+    /// Delete the backup even if it is the tenant's only usable backup.
     pub force: bool,
 }
 
@@ -63,7 +63,8 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     Err(Refusal::WrongState { tenant: slug.to_string(), state: status.unwrap_or("deleted").to_owned(), next })
 }
 
-/// The group whose primary deletes the objects: one in the store's region, or else the tenant's own.
+/// Chooses the group whose primary deletes the backup's objects: a group in the store's region, or else the tenant's
+/// own group.
 fn group(state: &State, tenant: &TenantId, backup: &Backup) -> Result<Name, Refusal> {
     let region = &store::get(state, &backup.at.store)?.region;
     let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);

@@ -1,8 +1,8 @@
 //! Plans the backups and drills that do not wait for a tenant's regular time:
 //! each tenant's first backup, and a drill of each new schema version.
 //!
-//! A new store or a bulk import makes thousands of first backups due at once. So they use only the capacity that the
-//! regular schedule leaves, and each region runs only a few.
+//! A new store or a bulk import can make thousands of first backups due at once. First backups therefore use only the
+//! capacity that the regular schedule leaves free, and each region runs only a few at a time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +23,9 @@ const FIRST_BACKUP_MS: u64 = 2 * 60_000;
 const SETTLED_MS: u64 = 5 * 60_000;
 /// The most first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// A tenant that is older than its store starts its first backup only while fewer than this many run in its region.
-/// Such tenants may be large, and must leave capacity for new tenants.
+/// A lower limit than `FIRST_PER_REGION`, for tenants that were created before their store was added. Such a tenant
+/// waits while this many first backups run in its region. These tenants may be large, and must leave capacity for new
+/// tenants.
 const OLDER_PER_REGION: usize = 4;
 
 /// A channel and one of its versions.
@@ -69,8 +70,9 @@ fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     }
 }
 
-/// Starts a drill for each schema version in use that no tenant's last drill covers. A failed drill covers its version
-/// too, because it has raised an alert and will be repeated on the same tenant.
+/// Starts a drill for each schema version that is in use and not yet covered. A version is covered if some tenant's
+/// last drill tested it. A failed drill counts too, because it has raised an alert and will be repeated on the same
+/// tenant.
 fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let drilled = state.tenants.values().filter_map(|tenant| {
         let drill = state.backups.get(&tenant.id)?.drill.as_ref()?;
@@ -112,8 +114,8 @@ fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     }
 }
 
-/// The tenants for which an operation of this kind is open, or starts in this round. Those on a group that is down are
-/// left out, so that they do not hold up other groups.
+/// The tenants for which an operation of this kind is open, or starts in this round. Tenants whose group is down are
+/// left out, so that their operations do not delay operations on other groups.
 fn working<'a>(state: &'a State, round: &Round<'_>, kind: Kind) -> Vec<&'a Tenant> {
     let open = state.open_operations().filter(|o| o.kind == kind && o.status != Status::Stuck);
     let starting = round.due.iter().filter(|due| due.kind == kind);

@@ -18,7 +18,7 @@ use crate::values::Name;
 
 /// The pause after a failed backup, and after a person has cancelled a scheduled operation.
 const RETRY_MS: u64 = 15 * 60_000;
-/// The pause after a failed expiry. A bucket with Object Lock may refuse for weeks.
+/// The pause after a failed expiry. It is long because a bucket with Object Lock may refuse deletions for weeks.
 const EXPIRY_RETRY_MS: u64 = 6 * 3_600_000;
 /// The most backups that run at once on one group. One drill or expiry may run in addition.
 const BACKUPS_PER_GROUP: usize = 2;
@@ -34,7 +34,7 @@ pub struct Due {
 }
 
 impl Due {
-    /// The command that starts it.
+    /// The command that starts the operation.
     pub fn command(self, operation: OperationId) -> Command {
         let Due { kind, tenant, group } = self;
         match kind {
@@ -57,9 +57,11 @@ pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     Some(early::first_backup(state, tenant).map_or(regular, |first| first.min(regular)))
 }
 
-/// Each tenant has a fixed slot within the interval, derived from its id. A slot is skipped if it comes less than 1/24
-/// of the interval after the tenant's last backup or creation. After a restore a backup is due at once, because the
-/// last one is of the replaced database.
+/// When a tenant's next regular backup is due. Each tenant has a fixed slot within the backup interval, derived from
+/// its id. A slot is skipped if it comes too soon (within 1/24 of the interval) after the tenant's last backup or
+/// creation.
+///
+/// After a restore, a backup is due at once, because the last backup holds the database that the restore replaced.
 fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let (since, every_ms) = unprotected_since(state, tenant)?;
     if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
@@ -83,8 +85,8 @@ pub fn is_overdue(state: &State, tenant: &Tenant, now: Stamp) -> bool {
     })
 }
 
-/// The time of a tenant's last backup, and its backup interval. Without a backup, the time is when one first became
-/// possible. `None` if the tenant has no schedule.
+/// The time of a tenant's last backup, and the tenant's backup interval. If there is no backup, this returns the time
+/// at which the tenant could first have been backed up. `None` if the tenant has no schedule.
 pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp, u64)> {
     let every_ms = policy::of(state, &tenant.id).every_ms;
     let has_schedule = every_ms > 0 && !crate::backup::mask::copy::expires(state, &tenant.id);
@@ -99,7 +101,7 @@ fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Sta
     let latest = catalog.latest().filter(|_| every_ms > 0)?;
     Some(match &catalog.drill {
         None => {
-            // Tenants that got their first backups together are not drilled together.
+            // Vary the delay by tenant, so that tenants that got their first backups together are not drilled together.
             let delay_ms = every_ms / 24 + phase(tenant, every_ms / 24);
             catalog.backups.first()?.data_time.plus_millis(delay_ms)
         }
@@ -109,8 +111,8 @@ fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Sta
     })
 }
 
-/// The operations to start now, on groups whose primary is reachable and has capacity. The longest overdue come first,
-/// then early backups and drills.
+/// The operations to start now, on groups whose primary is reachable and has capacity. Regular operations come first,
+/// starting with the most overdue. The backups and drills that `early` plans come last.
 pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     if state.backup_stores.is_empty() && state.backups.is_empty() {
         return Vec::new();
@@ -157,14 +159,14 @@ pub fn plan(state: &State, agents: &AgentLiveness, now: Stamp) -> Vec<Due> {
     round.due
 }
 
-/// What one round of planning starts, within the limits of each group.
+/// One round of planning. It collects the operations to start, within the limits of each group.
 pub(super) struct Round<'a> {
     usable: BTreeMap<&'a Name, &'a Group>,
     /// Groups on which a backup would be refused.
     without_dumps: BTreeSet<&'a Name>,
-    /// Tenants whose database an operation uses, or waits for.
+    /// Tenants for which an operation is using the database, or is waiting to use it.
     pub busy: BTreeSet<TenantId>,
-    /// Tenants whose online move allows backups and expiry, but no drill.
+    /// Tenants that are being moved online. Backups and expiry may run during the move, but drills may not.
     pub moving: BTreeSet<TenantId>,
     /// The number of running operations, by group and by whether they are backups.
     running: BTreeMap<(Name, bool), usize>,
@@ -194,7 +196,8 @@ impl Round<'_> {
         self.usable.contains_key(group)
     }
 
-    /// The number of operations on a group that share a limit with this kind.
+    /// The counter of a group's running operations of this kind. Backups have one counter, and all other kinds share a
+    /// second counter.
     pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
         self.running.entry((group.clone(), kind == Kind::Backup)).or_default()
     }
@@ -228,7 +231,7 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
             return None;
         }
         let mut databases = expire::expired_databases(state, tenant, now);
-        // A replaced database may be the tenant's last healthy copy.
+        // Keep the replaced databases of a damaged tenant. One of them may be its last healthy copy.
         if crate::group::integrity::guard::is_damaged(state, tenant) {
             databases.clear();
         }
@@ -250,7 +253,7 @@ fn expiries(state: &State, usable: &BTreeMap<&Name, &Group>, now: Stamp) -> Vec<
     state.backups.iter().filter_map(expiry).collect()
 }
 
-/// Whether a tenant can have another backup, and the pause after a failed one is over.
+/// Whether a tenant has fewer than `BACKUPS_MAX` backups, and is not in the pause that follows a failed backup.
 pub(super) fn may_back_up(catalog: &Catalog, every_ms: u64, now: Stamp) -> bool {
     let failure = catalog.backup_failure.as_ref();
     catalog.backups.len() < BACKUPS_MAX

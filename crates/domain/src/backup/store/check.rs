@@ -1,7 +1,7 @@
 //! Asks each member in a store's region to test the store's settings before they are used.
 //!
-//! A check changes no store's settings. Each member writes a marker to the store and then lists the markers. So if two
-//! members really share the store, at least one sees the other's marker.
+//! A check does not save the settings. Each member writes a marker to the store and then lists all markers. If two
+//! members really share the store, the member that writes second must see the first member's marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can check and copy stores.
 pub const CAPABILITY: &str = "sync_stores";
-/// How long members have to answer. An agent gives up on a store sooner, and reports that as a failure.
+/// How long the registry waits for the members' answers. An agent's own timeout for the store is shorter, and the
+/// agent reports that timeout as a failure.
 pub const TIMEOUT_MS: u64 = 90_000;
 /// Within this time a new leader receives a heartbeat from every running agent.
 const HEARTBEAT_GRACE_MS: u64 = 10_000;
@@ -34,14 +35,14 @@ pub struct Check {
     pub results: BTreeMap<Name, Outcome>,
 }
 
-/// What one member found.
+/// The result of one member's test.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Outcome {
     pub error: Option<String>,
-    /// What it could not test, and why.
+    /// Says which test the member had to skip, and why.
     pub skipped: Option<String>,
-    /// The members whose markers it saw.
+    /// The members whose markers this member saw.
     pub seen: BTreeSet<Name>,
 }
 
@@ -63,7 +64,8 @@ pub enum Verdict {
     NotChecked(String),
 }
 
-/// The checks for which a member should test a store, and keep its marker there.
+/// The running checks that this member takes part in. The member tests the store of each check, and leaves its marker
+/// there while the check runs.
 pub fn open_to<'a>(state: &'a State, agent: &'a Name, now: Stamp) -> impl Iterator<Item = &'a Check> {
     state.store_checks.values().filter(move |check| {
         let asked = || members(state, &check.store.region).filter(|member| is_capable(member));

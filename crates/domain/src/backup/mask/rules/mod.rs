@@ -15,7 +15,7 @@ pub use self::paths::Paths;
 /// Raft command, and in one message of at most 4 MiB to the agent.
 pub const BYTES_MAX: usize = 3 << 20;
 pub const SHIFT_DAYS_MAX: u32 = 36_500;
-/// The `value` of a shift that leaves placeholder dates alone.
+/// A `shift` rule with this `value` leaves placeholder dates, such as 9999-12-31, unchanged.
 const BOUNDED: &str = "bounded";
 
 /// An allowlist of tables, each named `schema.table` without quotes.
@@ -56,7 +56,8 @@ pub enum Rule {
         noise: Noise,
         by: Option<String>,
     },
-    /// An allowlist of paths in a JSON document. `by` applies to each shift and noise among them.
+    /// An allowlist of paths in a JSON document, each with a rule. `by` applies to every `shift` and `noise` rule in
+    /// `paths`.
     Json {
         paths: Paths,
         by: Option<String>,
@@ -80,10 +81,11 @@ pub enum Fake {
 }
 
 impl Rule {
-    /// Parses the fields of a `MaskColumn`. Those that the rule does not use must be empty.
+    /// Parses the fields of a `MaskColumn`. Fields that the rule does not use must be empty.
     ///
-    /// Settings that were added after release 0.2 reuse the fields of that release, so a node of release 0.2 refuses a
-    /// newer rule. If they used a new field, that node would silently ignore the field.
+    /// Settings that are newer than release 0.2 are encoded in the fields that release 0.2 already has. A node of
+    /// release 0.2 then sees a value that it does not know, and refuses the rule. It would silently ignore a new
+    /// field.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {

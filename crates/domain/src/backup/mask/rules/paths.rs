@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{BOUNDED, Rule};
 
-/// The rule of each path. A path is the keys that lead to a value, joined by dots; arrays do not appear in it.
+/// The rule for each path. A path lists the nested keys of a value, joined by dots. It contains no array indexes.
 pub type Paths = BTreeMap<String, Rule>;
 
 pub(super) fn parse(text: &str) -> Result<Paths, String> {
@@ -48,7 +48,8 @@ pub(super) fn text(paths: &Paths) -> String {
     paths.iter().map(line).collect()
 }
 
-/// Also accepts the spelling of SQL/JSON, `$.phones[*].number`.
+/// Validates a path and returns it as keys joined by dots. The SQL/JSON spelling, such as `$.phones[*].number`, is
+/// also accepted.
 fn normalize(path: &str) -> Option<String> {
     let path = path.replace("[*]", "").replace("[]", "");
     let path = path.strip_prefix("$.").unwrap_or(&path);

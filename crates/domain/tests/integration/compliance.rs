@@ -1,4 +1,4 @@
-//! A line of the compliance report passes only on evidence.
+//! Tests that a check in the compliance report passes only if there is evidence for it.
 
 use reeve_domain::audit;
 use reeve_domain::audit::checkpoint::{self, Lock};
@@ -65,7 +65,7 @@ pub fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str)
 }
 
 #[test]
-fn a_tenant_without_agent_reports_is_not_checked_and_a_finding_fails() {
+fn checks_are_skipped_without_agent_reports_and_fail_on_a_finding() {
     let mut world = cluster();
     let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
     for line in ["tls", "encryption_at_rest", "isolation", "restore_drill", "residency"] {
@@ -109,7 +109,7 @@ fn attested_encryption_is_reported_as_not_checked() {
 }
 
 #[test]
-fn backups_drills_passwords_and_keys_fail_with_age() {
+fn checks_fail_when_backups_drills_passwords_or_keys_are_too_old() {
     let mut world = cluster();
     let founded = Stamp(world.now);
     let keys = |world: &TestCluster, founded| compliance::fleet(&world.state, founded, Stamp(world.now));

@@ -10,7 +10,7 @@ use reeve_domain::tenant::Status::Active;
 use super::fixture::*;
 use crate::fixture::TestCluster;
 
-/// The restore status of each of a tenant's backups, oldest first.
+/// Lists a tenant's backups, oldest first, as "verified" (no load is recorded), "drilled" or "failed".
 fn loads(world: &TestCluster, number: u64) -> Vec<&'static str> {
     let catalog = world.catalog(number);
     let word = |backup| match catalog.last_load(backup) {
@@ -63,7 +63,7 @@ fn a_failed_restore_alerts_until_a_restore_or_a_drill_succeeds() {
 }
 
 #[test]
-fn a_failed_undelete_alerts_for_a_week_or_until_one_succeeds() {
+fn a_failed_undelete_alerts_for_a_week_or_until_an_undelete_succeeds() {
     let mut world = cluster();
     let delete = world.start_delete(1, false).unwrap();
     world.finish(&delete);
@@ -100,7 +100,7 @@ fn a_database_is_dropped_only_after_its_final_backup_has_loaded() {
 }
 
 #[test]
-fn the_final_backup_is_not_loaded_if_the_drill_is_skipped_or_at_an_earlier_cluster_version() {
+fn the_final_backup_is_not_loaded_if_the_drill_is_skipped_or_the_cluster_version_is_too_old() {
     for (skip_drill, version) in [(true, version::RELEASE_0_2), (false, version::RELEASE_0_1)] {
         let mut world = cluster();
         world.state.cluster.version = version;

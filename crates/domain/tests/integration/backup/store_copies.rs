@@ -1,4 +1,4 @@
-//! Members check a store before it is added, and a second store receives a copy of the first.
+//! Tests how group members check a backup store before it is added, and how one store is copied to another.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn is_asked(world: &TestCluster, agent: &str) -> bool {
     store::check::open_to(&world.state, &name(agent), Stamp(world.now)).count() > 0
 }
 
-/// Groups vn-1 and vn-2, the store `wal`, and its copy `far`.
+/// A cluster with the groups vn-1 and vn-2, the store `wal`, and the store `far`, which is a copy of `wal`.
 fn with_copy() -> TestCluster {
     let mut world = archiving();
     world.backup(Command::AddStore(copy("far", "wal", "vn"))).unwrap();
@@ -56,7 +56,7 @@ fn lag(world: &TestCluster) -> Lag {
     store::copy::lag(&world.state, &world.state.backup_stores[&name("far")], Stamp(world.now)).unwrap()
 }
 
-/// The backups and the number of archives that an agent should copy.
+/// Returns the ids of the backups that an agent should copy, and the number of WAL archives that it should copy.
 fn work(world: &TestCluster, agent: &str) -> (Vec<BackupId>, usize) {
     let orders = store::copy::orders(&world.state, &name(agent), Stamp(world.now));
     let backups = orders.iter().flat_map(|order| &order.backups);
@@ -106,7 +106,7 @@ fn a_check_changes_no_store_and_passes_if_members_see_each_others_markers() {
 }
 
 #[test]
-fn a_member_that_is_old_silent_or_late_is_not_checked() {
+fn a_member_is_not_checked_if_its_agent_is_too_old_sends_no_heartbeats_or_answers_late() {
     let mut world = archiving();
     world.up("vn-1", true);
     world.backup(Command::CheckStore(folder_store("new", "vn"))).unwrap();
@@ -134,7 +134,7 @@ fn only_a_members_first_answer_to_a_check_counts() {
 }
 
 #[test]
-fn a_copy_has_one_original_in_its_region_and_its_own_location() {
+fn a_copy_needs_a_separate_location_and_exactly_one_original_in_the_same_region() {
     let mut world = with_copy();
     let (url, pitr_days) = ("file:///mnt/vn".to_owned(), Some(3));
     for (order, why) in [
@@ -149,7 +149,7 @@ fn a_copy_has_one_original_in_its_region_and_its_own_location() {
     ] {
         assert_refused(world.backup(Command::AddStore(order)), why);
     }
-    // After a change of settings the store is still a copy, and has its original's restore window.
+    // After the settings of both stores change, `far` is still a copy and has the same restore window as `wal`.
     for (store, pitr_days) in [("far", None), ("wal", pitr_days)] {
         let order = store::Add { pitr_days, ..folder_store(store, "vn") };
         world.backup(Command::AddStore(order)).unwrap();
@@ -161,7 +161,7 @@ fn a_copy_has_one_original_in_its_region_and_its_own_location() {
 }
 
 #[test]
-fn each_group_copies_its_own_backups_and_the_first_also_those_of_a_fenced_group() {
+fn each_group_copies_its_own_backups_and_another_group_takes_over_from_a_fenced_group() {
     let mut world = with_copy();
     let older = world.back_up(1);
     world.now += HOUR;
@@ -191,7 +191,7 @@ fn each_group_copies_its_own_backups_and_the_first_also_those_of_a_fenced_group(
 }
 
 #[test]
-fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
+fn an_alert_is_raised_when_a_copy_lags_fails_or_loses_a_backup() {
     let mut world = with_copy();
     let alerts = |world: &TestCluster| world.alerting(Kind::BackupCopyBehind) == ["far"];
     let (first, second) = (world.back_up(1), world.back_up(2));
@@ -220,7 +220,7 @@ fn a_copy_that_lags_fails_or_loses_a_backup_alerts() {
 }
 
 #[test]
-fn a_copy_takes_the_place_of_its_original_with_what_has_reached_it() {
+fn a_copy_replaces_its_removed_original_and_only_copied_data_stays_listed() {
     let mut world = with_copy();
     let (kept, _lost) = (world.back_up(1), world.back_up(1));
     say(&mut world, copied("vn-1", "far", &[&kept], &[]));
@@ -277,7 +277,7 @@ fn a_backup_that_a_restore_wrote_to_the_copy_is_listed_and_loaded_there() {
 }
 
 #[test]
-fn the_last_backup_in_the_copy_stays_until_a_newer_one_is_there() {
+fn the_last_backup_in_the_copy_is_kept_until_a_newer_backup_is_copied() {
     let mut world = with_copy();
     let older = world.back_up(1);
     say(&mut world, copied("vn-1", "far", &[&older], &[]));

@@ -1,4 +1,4 @@
-//! Adding and removing stores, and which one a backup goes to.
+//! Tests adding and removing backup stores, and choosing the store for a new backup.
 
 use reeve_domain::backup::{self, Command, store};
 use reeve_domain::machine::operation::{Goal, Outcome};
@@ -26,7 +26,7 @@ fn new_backups_go_to_the_store_that_was_added_last() {
     let mut world = cluster();
     world.back_up(1);
     world.backup(add_store("second", "vn")).unwrap();
-    // Changing the first store's settings does not make it current again.
+    // Adding `vn` again only updates its settings. New backups still go to `second`.
     world.backup(add_store("vn", "vn")).unwrap();
     world.back_up(1);
     let stores: Vec<&str> = world.catalog(1).backups.iter().map(|b| b.at.store.as_str()).collect();
@@ -45,7 +45,7 @@ fn a_store_cannot_change_its_location() {
 }
 
 #[test]
-fn a_store_with_backups_is_removed_only_by_force_and_never_under_a_hold() {
+fn a_store_with_backups_is_removed_only_by_force_and_never_under_a_legal_hold() {
     let mut world = cluster();
     let backup = world.start_backup(1).unwrap();
     assert_refused(world.backup(remove("vn", true)), "is using it");
@@ -60,7 +60,7 @@ fn a_store_with_backups_is_removed_only_by_force_and_never_under_a_hold() {
 }
 
 #[test]
-fn an_agent_gets_a_backup_only_while_it_has_a_step_for_it() {
+fn an_agent_may_access_a_backup_only_while_one_of_its_steps_uses_that_backup() {
     let mut world = cluster();
     let operation = world.start_backup(1).unwrap();
     let state = world.state.clone();
@@ -75,7 +75,7 @@ fn an_agent_gets_a_backup_only_while_it_has_a_step_for_it() {
 }
 
 #[test]
-fn a_backup_is_refused_if_the_agent_has_not_announced_its_step() {
+fn a_backup_is_refused_if_the_agent_has_not_announced_support_for_the_backup_step() {
     let mut world = cluster();
     world.up("vn-1", true);
     assert_refused(world.start_backup(1), "upgrade agent vn-1");

@@ -1,4 +1,4 @@
-//! Tests primaries' reports on their WAL archives, the resulting restore window, and the alerts.
+//! Tests the reports that primaries send about their WAL archives, and the resulting restore window and alerts.
 
 use reeve_domain::backup::restore::{Point, Recover, Source, window};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, REFRESH_MS, Range, Report};
@@ -10,7 +10,7 @@ use reeve_domain::{Command, OperationId, Stamp};
 use super::fixture::{DAY, HOUR, announce, assert_refused, cluster, folder_store, tenant};
 use crate::fixture::{TestCluster, name};
 
-/// A cluster with a second group in `vn`, whose store keeps WAL.
+/// A cluster in which the region `vn` has a second group and a store that keeps WAL.
 pub fn archiving() -> TestCluster {
     let mut world = cluster();
     world.enrol("vn-2", "vn");
@@ -25,7 +25,8 @@ fn add_store(world: &mut TestCluster, store: &str) {
     world.backup(backup::Command::AddStore(add)).unwrap();
 }
 
-/// A primary's report on its group's growing archive. The ranges are in milliseconds.
+/// Builds the report that the primary of `group` sends about an archive that is still growing. The ranges are in
+/// milliseconds.
 pub fn report(world: &TestCluster, group: &str, ranges: &[(u64, u64)]) -> Report {
     let ranges = ranges.iter().map(|(from, until)| Range { from: Stamp(*from), until: Stamp(*until) });
     let contents = Contents { ranges: ranges.collect(), is_growing: true, missing: None };
@@ -81,7 +82,10 @@ fn only_times_in_the_window_are_accepted() {
         reeve_domain::backup::restore::window::why_closed(&world.state, tenant, Stamp(world.now)).is_none()
     };
     world.say(crate::group::silence::command(&["vn-1"], &[]));
-    assert!(!is_open(&world), "the restore window must not reach the present while the primary is silent");
+    assert!(
+        !is_open(&world),
+        "the restore window must not reach the present while the primary sends no heartbeats"
+    );
     world.say(crate::group::silence::command(&[], &["vn-1"]));
     assert!(is_open(&world));
 
@@ -92,7 +96,7 @@ fn only_times_in_the_window_are_accepted() {
 }
 
 #[test]
-fn growth_is_committed_rarely_and_errors_at_once() {
+fn archive_growth_is_committed_rarely_but_an_error_is_committed_at_once() {
     let mut world = archiving();
     let start = world.now;
     let first = report(&world, "vn-1", &[(start, start)]);
@@ -155,7 +159,8 @@ fn the_archive_in_a_former_store_is_restorable_until_it_expires() {
     assert_refused(world.start_restore(1, at(start + 5)), "cannot be restored to any time");
 }
 
-/// Returns the target time of a restore of tenant 1, and whether replay may stop before it if the archive ends.
+/// Starts and cancels a restore of tenant 1. Returns the restore's target time, and whether replay may stop early if
+/// the archive ends before that time.
 fn target_of(world: &mut TestCluster, point: Point) -> (Option<i64>, bool) {
     let operation = world.start_restore(1, point).unwrap();
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref().cloned() else {
@@ -196,7 +201,7 @@ fn a_former_archive_is_read_beyond_its_last_report_until_its_end_is_known() {
 }
 
 #[test]
-fn a_lost_group_is_recovered_from_a_backup_only_if_that_is_newer() {
+fn recovery_from_a_lost_group_uses_the_archive_unless_a_backup_is_newer_or_is_requested() {
     let mut world = archiving();
     let listed = report(&world, "vn-1", &[(world.now, world.now)]);
     send(&mut world, listed.clone());

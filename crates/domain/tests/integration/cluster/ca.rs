@@ -1,4 +1,4 @@
-//! Renewal of the issuing CA, and the stages of a rotation.
+//! Tests the renewal of the issuing CA, and the stages of a CA rotation.
 
 use reeve_domain::access::principal::Validity;
 use reeve_domain::access::role::Role;
@@ -62,7 +62,7 @@ fn catch_up(world: &mut TestCluster) {
     }
 }
 
-/// The trusted roots, and the issuing CA.
+/// Returns the PEM of the trusted roots and the PEM of the issuing CA's chain.
 fn trust(world: &TestCluster) -> (&str, &str) {
     (&world.state.cluster.root_ca_pem, &world.state.cluster.issuing_chain_pem)
 }

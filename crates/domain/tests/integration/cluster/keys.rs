@@ -1,4 +1,4 @@
-//! Tests the order of changes to the key ring, when a key is still needed, and that a rotation reaches every secret.
+//! Tests the key ring: the stages of a change, the rules for retiring a key, and that a rotation rewraps every secret.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -199,7 +199,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     orders.map(|(name, order)| (name, Command::Keys(order))).into()
 }
 
-/// The part of the full log in which keys are rotated.
+/// Adds a key rotation to the log that `crate::full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     rotate(world, &[("k2", Kind::Root), ("wal/5", Kind::Wal)]);
@@ -210,7 +210,8 @@ pub fn add_to_log(world: &mut TestCluster) {
     }
 }
 
-/// Fails if the full log stores a secret in a field of State that `rewrap::visit_others` does not visit.
+/// Replays the log from `crate::full_log` and rotates the keys after each entry. Fails if State then holds a secret in
+/// a field that the rotation skips. To fix that, add the field to `rewrap::visit_others`.
 #[test]
 fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
     let (mut state, mut most) = (State::default(), 0);
@@ -236,12 +237,13 @@ fn no_secret_in_any_state_of_the_full_log_escapes_a_rotation() {
 
 /// Fails when a `Sealed` field is added anywhere. Make sure that a rotation reaches the new field, then list it here.
 ///
-/// Each entry is a file and its number of such fields. The comment says how a rotation reaches them (through the
-/// tenant's row or `rewrap::visit_others`), or why it need not: commands and arguments are not stored in State.
+/// Each entry gives a file and the number of `Sealed` fields in that file. The entry's comment says how a rotation
+/// reaches those fields: through the tenant's row or through `rewrap::visit_others`. Fields of commands and of
+/// function arguments need no rotation, because they are not stored in State.
 #[test]
 fn every_secret_field_is_listed() {
     let known = [
-        ("audit/record.rs", 1),          // Under a tenant's audit key, and never in State.
+        ("audit/record.rs", 1),          // Encrypted with a tenant's audit key; never in State.
         ("backup/deleted/mod.rs", 3),    // A command.
         ("backup/store/mod.rs", 1),      // visit_others
         ("cluster/ca.rs", 5),            // visit_others, and commands
@@ -362,7 +364,7 @@ fn a_rewrap_never_undoes_a_later_change() {
 }
 
 #[test]
-fn a_new_archive_begins_once_its_store_holds_the_new_wal_key() {
+fn a_new_wal_archive_begins_once_the_store_holds_the_new_wal_key() {
     let mut world = cluster();
     let first = report(&world, "vn-1", &[(1, 2)]);
     send(&mut world, first.clone());
@@ -384,7 +386,7 @@ fn a_new_archive_begins_once_its_store_holds_the_new_wal_key() {
 }
 
 #[test]
-fn the_provider_changes_only_after_there_is_a_recovery_key() {
+fn the_key_provider_can_change_only_after_a_recovery_key_exists() {
     let mut world = cluster();
     let moved = |state: &State| Ring { provider: vault(), recovery: recovery(), ..next(state, &[]) };
     let ring = moved(&world.state);
@@ -401,7 +403,7 @@ fn the_provider_changes_only_after_there_is_a_recovery_key() {
 }
 
 #[test]
-fn the_schedule_counts_from_the_last_rotation() {
+fn the_next_rotation_is_due_one_interval_after_the_last_rotation() {
     let mut world = cluster();
     assert_refused(say(&mut world, Order::SetSchedule { every_ms: 1 }), "at least one minute");
     say(&mut world, Order::SetSchedule { every_ms: 60_000 }).unwrap();

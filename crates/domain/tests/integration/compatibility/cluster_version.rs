@@ -1,4 +1,5 @@
-//! The cluster version rises once every node supports it, and never falls. Commands of a later version are refused.
+//! The cluster version rises once every node supports the new version, and never falls. A command that needs a later
+//! cluster version is refused.
 
 use std::collections::BTreeMap;
 
@@ -48,9 +49,10 @@ fn raise(world: &mut TestCluster, to: u32, of: &[(u64, u32, u32)]) -> Applied {
     world.say_as(Actor::Pilot, Command::RaiseVersion(order))
 }
 
-/// A running node caches tenants' hashes, and a restarted one does not. Their audit records must still be equal.
+/// A running node has the tenants' hashes cached, but a node that has just restarted does not. Both nodes must still
+/// write the same audit records.
 #[test]
-fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() {
+fn a_restart_does_not_change_audit_records_either_before_or_after_a_version_raise() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::OLDEST;
     world.create(1, "cho-ray", "vn", None);
@@ -77,7 +79,7 @@ fn a_node_that_has_restarted_writes_the_same_records_before_a_raise_and_after() 
 }
 
 #[test]
-fn the_version_waits_for_every_node_and_rises_to_the_highest_that_all_support() {
+fn the_version_waits_for_every_node_and_rises_to_the_highest_common_version() {
     let state = three().state;
     let wait = |reason| VersionDecision::Wait(reason);
     assert_eq!(plan(&state, &known(&[(1, 8, 8), (2, 8, 8), (3, 8, 8)])), VersionDecision::Current);
@@ -128,7 +130,7 @@ fn a_raise_is_recorded_once_and_never_reverted() {
 }
 
 #[test]
-fn a_raise_is_refused_if_a_node_has_joined_since_it_was_planned() {
+fn a_raise_is_refused_if_a_node_joined_after_the_raise_was_planned() {
     let mut world = three();
     join(&mut world, "00000000000d", 4, Versions::KNOWN);
     let refused = raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);

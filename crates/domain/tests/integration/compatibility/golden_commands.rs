@@ -1,4 +1,5 @@
-//! Golden bytes of every released command. Files are never changed: `UPDATE=1` only adds missing ones.
+//! Compares every released command with the bytes in its golden file. Golden files are never changed: `UPDATE=1` only
+//! adds missing files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -489,16 +490,16 @@ fn every_released_command_is_read_as_it_was_written() {
         names.insert(variant);
     }
     let known: BTreeSet<String> = gold::variants::<Command>().into_iter().map(str::to_owned).collect();
-    assert_eq!(names, known, "a command without its golden file");
+    assert_eq!(names, known, "a command has no golden file");
     let files = std::fs::read_dir(gold::folder().join("v1")).unwrap().count();
-    assert_eq!(files, names.len(), "a golden file without its command");
+    assert_eq!(files, names.len(), "a golden file has no command");
     for (what, command) in grown() {
         gold::check(&format!("grown/{what}"), &entry(command));
     }
 }
 
 /// `since.txt` lists every field and variant of a log entry, with the first cluster version that may write it.
-/// This test fails until a new field or variant is listed there, so that its author has to choose that version.
+/// If you add a field or variant, this test fails until you list it there. That forces you to choose its version.
 #[test]
 fn every_field_and_variant_has_a_first_cluster_version() {
     let path = gold::folder().join("since.txt");
@@ -600,9 +601,12 @@ fn updates_are_validated_and_a_revocation_takes_effect() {
             claims: None,
         })
     };
-    assert!(world.say(update(etag.clone(), 100)).outcome.is_err(), "too many labels");
+    assert!(
+        world.say(update(etag.clone(), 100)).outcome.is_err(),
+        "an update with too many labels must fail"
+    );
     assert!(world.say(update(etag.clone(), 2)).outcome.is_ok());
-    assert!(world.say(update(etag, 2)).outcome.is_err(), "a stale etag");
+    assert!(world.say(update(etag, 2)).outcome.is_err(), "an update with a stale etag must fail");
     let changed = &world.state.tenants[&tenant];
     assert_eq!((changed.display_name.as_str(), changed.labels.len()), ("Chợ Rẫy", 2));
 
@@ -615,7 +619,7 @@ fn updates_are_validated_and_a_revocation_takes_effect() {
         "the only node cannot be removed"
     );
 
-    // A command is refused if its principal is revoked after it was proposed and before it is applied.
+    // A command is refused if its principal is revoked between proposing and applying the command.
     world.mint("00000000000a", Role::Admin, "bo", None);
     world.redeem("00000000000a", 9, 1, JoinKind::ServiceOrPerson);
     let bo = "spiffe://hospital/person/bo";

@@ -1,4 +1,5 @@
-//! Golden bytes of State, results and events: one file for each variant, and a State with every field.
+//! Compares State, command results and events with the bytes in their golden files. Each enum variant has its own
+//! file. Other files hold sample States that cover the fields of State.
 
 use reeve_domain::access::principal::{JoinKind, NodeAddresses, RedeemToken, RedeemedToken};
 use reeve_domain::access::role::Role;
@@ -157,13 +158,14 @@ fn busy() -> State {
     let over = ReportAlerts { raised: Vec::new(), resolved: vec![raised.id()] };
     world.say_as(Actor::Pilot, Command::ReportAlerts(over));
     world.state.cluster.holders_since = Some(Stamp(1_000));
-    // Clear `identities`, which the golden files predate. The log in `replay.rs` covers that field.
+    // Clear `identities`, because the golden files are older than that field. The log in `replay.rs` covers it.
     world.state.identities = Default::default();
     world.state.leaps.push(RevisionBump { from: Revision(2), to: Revision(3) });
     world.state
 }
 
-/// Destructures State, so that a new field fails to compile until it is listed here with the test that covers it.
+/// This test destructures State, so it stops compiling when State gets a new field. List the new field here, and say
+/// which test covers it.
 #[test]
 fn a_state_with_every_field_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
@@ -216,7 +218,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         // Covered in `backup::golden` and `schema::migrations::golden`.
         backup_stores: _,
         store_checks: _,
-        // Covered in `keys`.
+        // Covered in `cluster::keys`.
         keys: _,
         store_copies: _,
         backup_policy: _,
@@ -224,7 +226,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         wal_archives: _,
         evacuations: _,
         migrations: _,
-        // Covered in `usage`.
+        // Covered in `group::usage`.
         tenant_limits: _,
         shortages: _,
         audit_store: _,
@@ -233,7 +235,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         former_sinks: _,
         logins: _,
         erasures: _,
-        // Covered in `external_groups`.
+        // Covered in `group::external_groups`.
         external_groups: _,
         // Covered by the log in `replay.rs`.
         masks: _,

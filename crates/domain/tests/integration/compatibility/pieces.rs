@@ -21,8 +21,8 @@ fn gather<'a>(pieces: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<Option<St
     Ok(state)
 }
 
-/// Checks that splitting and reassembling gives the same State. Also compares the hashes, as nodes do, because a hash
-/// covers the order in which remembered requests expire.
+/// Checks that splitting and reassembling gives the same State. Also compares the State hashes, as nodes do. The hash
+/// covers the order in which remembered requests expire, so that order must be preserved too.
 fn check(state: &State) {
     let gathered = gather(&cut(state)).unwrap().unwrap();
     assert!(gathered == *state, "at revision {}", state.revision);
@@ -39,8 +39,8 @@ fn every_state_of_the_full_log_is_reassembled_exactly() {
     }
 }
 
-/// A State with more rows than fit in one piece. It remembers requests of three principals, one of whose names is a
-/// prefix of another. The requests are not in id order, and several share a timestamp.
+/// A State with more rows than fit in one piece. It remembers requests from three principals, and the name `ann` is a
+/// prefix of the name `anna`. The requests are not in id order, and several share a timestamp.
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=150 {

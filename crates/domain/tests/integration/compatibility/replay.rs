@@ -1,12 +1,12 @@
-//! Two releases must derive the same State from the same log, because nodes of both run together during an upgrade.
+//! Two releases must derive the same State from the same log, because both releases run together during an upgrade.
 //! If their States differed, the audit chains would diverge and the nodes in the minority would stop permanently.
 //!
 //! `golden_commands.rs` pins the bytes of commands, and this module pins the result of applying them. Each cluster
 //! version has a recorded log, with the hash of State after each entry. The log contains every command, and every
 //! refusal that State stores.
 //!
-//! Rewording a message can fail these tests, because State stores many: refusal reasons, what an operation waits for,
-//! and the text of audit records.
+//! Rewording a message can make these tests fail, because many messages affect the hash of State. Examples are refusal
+//! reasons, the reason why an operation is waiting, and the text of audit records.
 
 use std::collections::BTreeSet;
 
@@ -58,9 +58,9 @@ fn each_recorded_log_replays_to_its_recorded_hashes() {
     }
 }
 
-/// A new command or refusal goes into the next version's log, because a recorded log never changes.
+/// A recorded log never changes. If you add a command or a refusal, put it in the log of the next cluster version.
 #[test]
-fn the_newest_log_has_every_command_and_every_refusal_that_is_remembered() {
+fn the_newest_log_has_every_command_and_every_refusal_that_state_stores() {
     let log = match gold::updates() {
         true => full_log::entries(),
         false => log(Versions::KNOWN.max),
@@ -80,7 +80,7 @@ fn log(version: u32) -> Vec<Entry> {
     rmp_serde::from_slice(&gold::bytes(&format!("replay/v{version}"))).unwrap()
 }
 
-/// The hash of the State after each entry, and the entry's command.
+/// Applies the log and returns one line per entry: the hash of State after that entry, and the name of its command.
 fn replay(log: &[Entry]) -> Vec<String> {
     let mut state = State::default();
     let lines = log.iter().map(|entry| {

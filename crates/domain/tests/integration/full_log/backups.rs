@@ -13,14 +13,14 @@ use crate::fixture::{TestCluster, name};
 pub fn life_cycle(world: &mut TestCluster) {
     world.create(90, "lyon", "eu", None);
     super::done(world, 90);
-    // Three refusals follow: there is no store, there is no backup, and the agent is too old.
+    // The next three attempts are refused: first there is no store, then there is no backup, then the agent is too old.
     let _ = world.start_backup(90);
     world.backup(add_store("eu", "eu")).unwrap();
     let _ = world.start_restore(90, Point::Latest);
     let _ = world.start_backup(90);
     announce(world, "eu-1");
     let removed = world.back_up(90);
-    // Refused, because this is the only backup.
+    // The removal is refused, because this is the tenant's only backup.
     let _ = world.start_remove(90, &removed, false);
     let backup = world.back_up(90);
     let removal = world.start_remove(90, &removed, false).unwrap();
@@ -65,7 +65,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     world.finish(&delete);
     let undelete = world.start_undelete(90, 91).unwrap();
     world.finish(&undelete);
-    // The tenants' moves are refused, because the region has no other group.
+    // Drain eu-1. Each tenant's move is refused, because the region has no other group.
     let drain = evacuation::Start {
         options: None,
         measured_bytes: Default::default(),

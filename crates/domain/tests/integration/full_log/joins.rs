@@ -1,4 +1,4 @@
-//! The part of the full log that bootstraps the cluster and joins its members.
+//! The part of the full log in which the cluster is bootstrapped and its members join.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub fn founded() -> TestCluster {
     world
 }
 
-/// Adds accepted and refused joins.
+/// Adds join attempts to the log. Some are accepted and some are refused.
 pub fn joins(world: &mut TestCluster) {
     for region in ["vn", "eu"] {
         let agent = format!("{region}-1");
@@ -40,7 +40,7 @@ pub fn joins(world: &mut TestCluster) {
     for region in ["eu", "us"] {
         world.say(Command::CreateRegion(Region { name: name(region), display_name: String::new() }));
     }
-    // Both are refused: node 1 is the only node, and node 9 does not exist.
+    // Both removals are refused: node 1 is the only node, and node 9 does not exist.
     for node in [1, 9] {
         world.say(Command::RemoveNode { node: NodeId(node) });
     }
@@ -63,7 +63,7 @@ pub fn joins(world: &mut TestCluster) {
     node(world, "0000000000b3", at(Versions::KNOWN));
     world.say(Command::RemoveNode { node: NodeId(2) });
 
-    // A token works only once, for one client, and until it expires.
+    // A token can be redeemed by only one client, and only before it expires.
     let mint = |change: &dyn Fn(&mut MintToken)| {
         let mut order = MintToken {
             id: TokenId::parse("0000000000c1").unwrap(),

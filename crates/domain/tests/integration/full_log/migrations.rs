@@ -23,7 +23,8 @@ pub fn rollout(world: &mut TestCluster) {
     }
 }
 
-/// Adds a channel that is migrated by `rollout exec`. Rolls out its first version, and builds the second's template.
+/// Adds a channel that is migrated by `rollout exec`. Rolls out the channel's first version, and then builds the
+/// template database for its second version.
 pub fn code(world: &mut TestCluster) {
     world.say(upload("r1"));
     let mut first = exec::order(2, "r1");

@@ -123,7 +123,7 @@ fn tenants(world: &mut TestCluster) {
     world.report(&operation(1), Outcome::Retry);
     world.now += 10_000;
     while let Some(report) = world.report_of(&operation(1), Outcome::Done) {
-        // Only the step that reports a schema refuses the overlong checksum.
+        // Send an overlong checksum first. It is refused only for the step that reports a schema.
         let odd = Report { schema_checksum: "x".repeat(129), ..report.clone() };
         if world.say_report(odd).outcome.is_err() {
             world.say_report(report);
@@ -179,7 +179,7 @@ fn tenants(world: &mut TestCluster) {
     }
 }
 
-/// Adds operations that are queued, and others that the queue refuses.
+/// Adds operations that wait in the queue, and operations that are refused instead of being queued.
 fn queued_operations(world: &mut TestCluster) {
     let limits = |world: &mut TestCluster, per_server, per_region, instead_of| {
         let limits = Limits { per_server, per_region };
@@ -266,15 +266,16 @@ fn credentials(world: &mut TestCluster) {
     world.say(rotate(40, 2, 60_000, false));
     world.say(rotate(41, 2, 60_000, false));
     done(world, 40);
-    // The new password is published, and the rotation waits for the holders of the old one.
+    // The new password is published. The rotation waits for acknowledgements from the holders, which are the clients
+    // that have read the old password.
     world.cancel(&operation(40));
     for version in [9, 2] {
         world.say_as(lab(), acknowledge(version));
     }
     world.timeout(&operation(40));
     done(world, 40);
-    // The next rotation times out waiting for a holder that never acknowledges. The rotation after that is for a
-    // leaked password, and so waits for no holder.
+    // Rotation 42 times out while waiting for a holder that never acknowledges. Rotation 43 replaces a leaked
+    // password, so it does not wait for holders.
     world.say_as(lab(), read(2, "lab-2"));
     world.say(rotate(42, 3, 60_000, false));
     done(world, 42);
@@ -283,7 +284,7 @@ fn credentials(world: &mut TestCluster) {
     done(world, 42);
     world.say(rotate(43, 4, 60_000, true));
     done(world, 43);
-    // A leak that is reported while a rotation is waiting for holders ends that wait.
+    // If a leak is reported while a rotation is waiting for holders, that rotation stops waiting.
     world.say_as(lab(), read(4, "lab-2"));
     world.say(rotate(44, 5, 60_000, false));
     done(world, 44);
@@ -373,7 +374,7 @@ fn schemas(world: &mut TestCluster) {
 }
 
 fn group_config(world: &mut TestCluster) {
-    // The agent is too old in the first round.
+    // In the first iteration, the agent has not yet reported that it supports settings and locales.
     for _ in 0..2 {
         for changes in ["work_mem=8MB jit=off", "work_mem=8MB", "jit"] {
             world.say(configure("vn-1", changes));

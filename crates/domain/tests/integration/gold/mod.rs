@@ -1,7 +1,8 @@
-//! Helpers for golden files: stored bytes must stay readable, and must serialize identically while they are in use.
+//! Helpers for golden files, which hold serialized values. The current code must be able to deserialize each file, and
+//! must serialize the value back to the same bytes.
 //!
-//! `UPDATE=1` writes missing files and changes none.
-#![allow(dead_code, reason = "each test uses its own part of it")]
+//! `UPDATE=1` writes missing files, but never changes an existing file.
+#![allow(dead_code, reason = "each test uses only some of these helpers")]
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
@@ -24,7 +25,7 @@ pub fn updates() -> bool {
 /// Checks that the golden file deserializes to `value`, and serializes back to the same bytes.
 pub fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) {
     let read = kept(name, value);
-    assert_eq!(&read, value, "{name} is read as something else");
+    assert_eq!(&read, value, "{name} deserializes to a different value");
 }
 
 /// Checks that the golden file round-trips, and returns its value. `value` is used only to create a missing file.
@@ -56,9 +57,9 @@ pub fn check_all<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str
     }
     let shown: BTreeSet<String> = values.iter().map(variant_name).collect();
     let all: BTreeSet<String> = variants::<T>().into_iter().map(str::to_owned).collect();
-    assert_eq!(shown, all, "{name}: a variant without its golden file");
+    assert_eq!(shown, all, "{name}: a variant has no golden file");
     let files = std::fs::read_dir(folder().join(name)).unwrap().count();
-    assert_eq!(files, shown.len(), "{name}: a golden file without its variant");
+    assert_eq!(files, shown.len(), "{name}: a golden file has no variant");
 }
 
 pub fn variant_name<T: Debug>(value: &T) -> String {

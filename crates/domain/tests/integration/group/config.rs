@@ -1,4 +1,4 @@
-//! A group's PostgreSQL settings in the registry, and the list of protected settings.
+//! Tests how the registry stores a group's PostgreSQL settings, and which settings cannot be changed.
 
 use reeve_domain::audit::{self, RecordFields};
 use reeve_domain::cluster::agent_record::{self, StatementBody};
@@ -25,7 +25,7 @@ fn restart() -> Command {
 }
 
 #[test]
-fn changes_are_stored_and_audited_and_repeating_one_changes_nothing() {
+fn a_change_is_stored_and_audited_and_repeating_it_has_no_effect() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let first = audited(&world.say(configure("vn-1", "jit=off work_mem=8MB")));
     let second = audited(&world.say(configure("vn-1", "jit work_mem=9MB")));
@@ -83,7 +83,7 @@ fn settings_need_cluster_version_9_and_stay_out_of_signed_records() {
 }
 
 #[test]
-fn settings_that_guarantees_depend_on_are_refused_by_name() {
+fn a_protected_setting_is_refused_and_the_error_names_it() {
     let protected = "fsync FSYNC synchronous_commit full_page_writes zero_damaged_pages ignore_checksum_failure ssl \
         ssl_ciphers ssl_passphrase_command password_encryption superuser_reserved_connections allow_system_table_mods \
         listen_addresses port unix_socket_directories hba_file data_directory include include_dir include_if_exists \

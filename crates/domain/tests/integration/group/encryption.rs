@@ -67,7 +67,7 @@ fn create(world: &mut TestCluster, number: u64, encrypted: bool) -> Result<Strin
     Ok(world.state.tenants[&tenant(number)].placement.group.to_string())
 }
 
-/// Tenants 1 and 2 on vn-1, and the empty group vn-2.
+/// A cluster with tenants 1 and 2 on the group vn-1, and no tenants on the group vn-2.
 fn two_groups() -> TestCluster {
     let mut world = cluster();
     world.enrol("vn-2", "vn");
@@ -96,7 +96,7 @@ fn a_members_status_comes_from_its_worst_folder_or_its_attestation() {
 }
 
 #[test]
-fn a_regions_requirement_decides_placement_and_alerts_when_it_is_no_longer_met() {
+fn a_regional_requirement_restricts_placement_and_alerts_when_no_longer_met() {
     let mut world = two_groups();
     let vn = |required, force| require(Subject::Region(name("vn")), required, force);
     assert_refused(create(&mut world, 10, true), "is not checked");
@@ -167,7 +167,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
 }
 
 #[test]
-fn a_new_standby_is_held_back_only_until_it_is_first_encrypted() {
+fn a_new_standby_is_held_back_only_until_it_first_reports_encrypted_disks() {
     let mut world = cluster();
     let held = |world: &TestCluster, member: &str| {
         encryption::is_held_back(&world.state, &world.state.groups[&name("vn-1")], &name(member))

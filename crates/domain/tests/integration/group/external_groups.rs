@@ -1,4 +1,5 @@
-//! External groups: their kind, spare agents, handovers, outages, resolutions and restores.
+//! Tests external groups, whose PostgreSQL server is run by a provider instead of by Reeve. Covers enrolment,
+//! handovers to spare agents, server outages, tenant resolution and registry restores.
 
 use reeve_domain::cluster::agent_record::{Statement, of_group, of_tenant, state_to};
 use reeve_domain::cluster::registry_restore::RestoreOutcome;
@@ -18,7 +19,7 @@ use crate::fixture::external::{PROVIDER_CA, endpoint, mint, redeem, server};
 use crate::fixture::standbys::confirm_admission;
 use crate::fixture::{TestCluster, name};
 
-/// A cluster with eu-1, a group that Reeve runs itself, and the external group rds.
+/// A cluster with two groups: Reeve runs eu-1 itself, and rds is external.
 /// The external group has the acting agent rds-1, the spare agent rds-2, and tenant 1.
 fn fleet() -> TestCluster {
     let mut world = founded();
@@ -97,7 +98,8 @@ fn read_only(facts: &mut Facts) {
 #[test]
 fn the_first_agent_determines_whether_a_group_is_external() {
     let mut world = founded();
-    // A token of the wrong kind is not used up, and does not block a token of the right kind.
+    // An external agent is refused if its token was created without `--external`. That token stays unused, and does
+    // not stop the agent from joining with a correct token.
     world.say(mint(1, "rds-1", "rds", "vn", false)).outcome.unwrap();
     assert_refused(world.say_as(Actor::Joiner, redeem(1, true)), "a token with --external");
     world.say(mint(2, "rds-1", "rds", "vn", true)).outcome.unwrap();
@@ -134,7 +136,7 @@ fn a_tenant_resolves_to_the_providers_endpoints_and_ca() {
     assert_eq!(replicas.read, [endpoint("reader.example")]);
     assert!(replicas.members.is_empty());
 
-    // A report without the CA, or with the same one, changes nothing.
+    // A report that omits the CA or repeats the known CA changes nothing.
     let revision = world.state.revision;
     world.report_external("rds-1", |facts| server(facts).server_ca_pem.clear());
     world.report_external("rds-1", |_| {});
@@ -149,7 +151,7 @@ fn a_tenant_resolves_to_the_providers_endpoints_and_ca() {
 }
 
 #[test]
-fn only_the_acting_agents_new_incarnation_raises_the_epoch() {
+fn the_epoch_rises_only_when_the_acting_agent_reports_a_new_server_incarnation() {
     let mut world = fleet();
     for (agent, incarnation, is_up, epoch) in [
         ("rds-2", "2", true, 1),
@@ -176,7 +178,8 @@ fn a_spare_takes_over_from_an_agent_that_is_silent_or_cannot_use_the_server() {
         ((Primary, GRACE_MS), (Standby, GRACE_MS), None),
         ((Stopped, GRACE_MS), (Stopped, GRACE_MS), None),
         ((Stopped, 500), (Standby, GRACE_MS), None),
-        // The server was down and is back. The spare noticed first, which is no reason to take over.
+        // The server was down and is up again. The spare merely noticed this before the acting agent did, so the
+        // spare must not take over.
         ((Stopped, 600_000), (Standby, 500), None),
         ((Stopped, GRACE_MS), (Standby, GRACE_MS), stopped),
     ] {
@@ -208,7 +211,8 @@ fn a_spare_on_another_server_never_takes_over() {
     ];
     for (change, why) in cases {
         let mut world = fleet();
-        // This report has no system identifier, so the spare must be compared with an earlier report.
+        // This report from rds-1 has no system identifier. The spare's identifier must therefore be compared with the
+        // identifier that rds-1 reported earlier.
         world.report_external("rds-1", read_only);
         silence(&mut world, "rds-1");
         world.report_external("rds-2", change);
@@ -279,7 +283,7 @@ fn an_operation_outlasts_an_outage_of_the_server() {
 }
 
 #[test]
-fn a_resumed_tenant_waits_for_whichever_agent_acts() {
+fn a_resumed_tenant_waits_for_confirmation_from_the_current_acting_agent() {
     let mut world = fleet();
     let revision = world.suspend_and_resume(1).revision;
     switch_to(&mut world, "rds-2");
@@ -299,7 +303,7 @@ fn records(state: &State, agent: &str) -> Vec<Statement> {
 }
 
 #[test]
-fn a_restore_keeps_the_kind_and_the_id_that_marks_the_servers_objects() {
+fn after_a_restore_a_group_stays_external_and_marks_objects_with_the_old_cluster_id() {
     let mut world = fleet();
     let with_group = world.state.clone();
     switch_to(&mut world, "rds-2").outcome.unwrap();

@@ -1,5 +1,5 @@
-//! A feature that cannot work on an external group is refused with a reason, raises no alert, and never shows
-//! as passed.
+//! Tests the features that cannot work on an external group. A request for such a feature is refused with a reason.
+//! The missing feature raises no alert, and the compliance report never shows it as passed.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ use crate::fixture::{TestCluster, name};
 use crate::stream::cdc::{allow_loopback, announce_steps, create, own};
 
 const EXTERNAL: &str = "vn-2";
-/// The fixture's tenants are at version 6.
+/// Six migrations, because the fixture's tenants are at schema version 6.
 const VERSIONS: &str = "1 2 3 4 5 6";
 
 /// Tenants 1 and 2 are on vn-1, which Reeve runs itself. vn-2 is external and empty. Their region archives WAL.
@@ -153,10 +153,11 @@ fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
     world.push(VERSIONS, push).map(drop)
 }
 
-/// Makes tenant 1 depend on a feature, and returns once that has taken effect.
+/// A function that makes tenant 1 depend on a feature. It returns once the change has taken effect.
 type Need = fn(&mut TestCluster) -> Result<(), Refusal>;
 
-/// Each way to depend on a feature, that feature, and the server capability, if any, that makes it available.
+/// Each row has a function that makes tenant 1 depend on a feature, and then the feature itself. The third field is
+/// the server capability that enables the feature on an external group, or `None` if no capability does.
 const NEEDS: [(Need, Feature, Option<&str>); 5] = [
     (
         |world| allow(world).map(|operation| assert_eq!(world.finish(&operation), Status::Done)),
@@ -195,7 +196,7 @@ fn each_capability_changes_only_its_features() {
 }
 
 #[test]
-fn a_tenant_neither_starts_using_a_feature_its_group_lacks_nor_moves_to_such_a_group() {
+fn a_missing_feature_cannot_be_enabled_and_blocks_moves_of_tenants_that_need_it() {
     for (need, feature, capability) in NEEDS {
         assert_refused(need(&mut moved(&["pg_dump"])), &refusal_of(feature));
 
@@ -217,7 +218,7 @@ fn a_tenant_neither_starts_using_a_feature_its_group_lacks_nor_moves_to_such_a_g
 }
 
 #[test]
-fn an_allowlist_that_waited_for_a_move_is_not_reported_as_set() {
+fn an_allowlist_change_queued_after_a_move_to_an_external_group_is_undone() {
     let mut world = world(&["pg_dump"]);
     let scan = world.next_operation();
     let order =
@@ -234,7 +235,7 @@ fn an_allowlist_that_waited_for_a_move_is_not_reported_as_set() {
 }
 
 #[test]
-fn placement_skips_a_group_that_cannot_serve_a_tenant_and_says_why_if_no_other_can() {
+fn placement_skips_an_unsuitable_group_and_gives_the_reason_if_no_group_is_left() {
     let mut world = world(&["pg_dump"]);
     let place = |world: &mut TestCluster, number: u64, allowlist: Vec<Cidr>, encrypted: bool| {
         let mut order = world.order(number, &format!("t{number}"), "vn", None);
@@ -285,7 +286,7 @@ fn an_external_server_cannot_be_configured() {
 }
 
 #[test]
-fn a_store_that_archives_wal_takes_dumps_of_an_external_group_and_expects_no_archive() {
+fn an_external_group_gets_dumps_and_needs_no_archive_even_if_its_store_archives_wal() {
     let mut world = moved(&["pg_dump"]);
     let refusal = refusal_of(Feature::PointInTimeRestore);
     for point in [at(world.now), Point::LatestTime] {
@@ -344,7 +345,7 @@ fn only_a_group_that_reeve_manages_replays_a_wal_archive() {
 }
 
 #[test]
-fn an_agent_that_has_measured_nothing_does_not_stop_a_stream() {
+fn a_stream_is_not_stopped_when_the_agent_cannot_detect_the_server_capabilities() {
     let mut world = moved(&["pg_dump", "replication"]);
     say(&mut world, create(own(1))).unwrap();
     measure(&mut world, &[], "connection refused");

@@ -28,7 +28,7 @@ pub fn command(member: &str, found: &[&str], ended: &[&str]) -> Command {
     })
 }
 
-/// The part of the full log in which damage is found and ends.
+/// Adds two entries to the log that `crate::full_log` builds: one records damage, and the next clears part of it.
 pub fn add_to_log(world: &mut TestCluster) {
     world.say(command("eu-1", &["server", ONE], &[]));
     world.say(command("eu-1", &[], &[ONE]));
@@ -62,13 +62,14 @@ fn checked(at: u64) -> Option<Check> {
 }
 
 #[test]
-fn damage_ends_only_with_a_later_clean_check_or_with_its_database() {
+fn damage_is_cleared_only_by_a_later_clean_check_or_by_dropping_the_database() {
     let mut world = cluster();
     let before = world.now;
     let found = Check { damage: Some("table note".to_owned()), ..Check::default() };
     let alert = [format!("{ONE}: table note")];
     assert_eq!(round(&mut world, Some(found.clone()), Kind::DataDamaged), alert);
-    // The alert stays if the member is silent, has lost its results, or reports a check from before the damage.
+    // The alert stays open if the member sends no report, has lost its check results, or reports a clean check from
+    // before the damage was found.
     for report in [None, Some(Check::default()), checked(before - 1)] {
         assert_eq!(round(&mut world, report, Kind::DataDamaged), alert);
     }
@@ -95,7 +96,7 @@ fn an_overdue_check_raises_an_alert_with_its_reason() {
 }
 
 #[test]
-fn a_tenants_status_says_where_it_is_damaged_or_that_it_is_not_checked() {
+fn a_tenants_integrity_grade_depends_on_which_member_is_damaged_and_is_unknown_if_unchecked() {
     let mut world = TestCluster::hospital().with_standbys();
     let grade = |world: &TestCluster, is_checked: bool| {
         let now = Stamp(world.now);
@@ -120,7 +121,7 @@ fn a_tenants_status_says_where_it_is_damaged_or_that_it_is_not_checked() {
 }
 
 #[test]
-fn no_command_gives_up_a_healthy_member_for_a_damaged_one() {
+fn a_command_that_would_discard_a_healthy_copy_in_favour_of_a_damaged_copy_is_refused() {
     let remove = || Action::RemoveMember(name("vn-2"));
     let reinit = || Action::Reinit(name("vn-2"));
     let failover =
@@ -220,7 +221,7 @@ fn a_damaged_tenants_backups_and_replaced_databases_are_kept() {
 }
 
 #[test]
-fn damage_and_its_alerts_need_the_cluster_version_of_their_release() {
+fn damage_reports_and_alerts_need_the_cluster_version_of_release_0_3() {
     let alert = |kind| {
         let raised = RaisedAlert {
             tenants: Vec::new(),

@@ -1,4 +1,4 @@
-//! Sites that work without the registry.
+//! Tests offline sites. Such a site is a group and its services, which keep working while cut off from the registry.
 
 use reeve_domain::access::principal;
 use reeve_domain::access::role::{Role, Scope};

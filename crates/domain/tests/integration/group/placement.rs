@@ -1,4 +1,4 @@
-//! A dedicated tenant stays alone in its group, however many shared tenants there are.
+//! Tests which group a new tenant is placed on, and the reasons why a group cannot take a tenant.
 
 use reeve_domain::group::{ReportMember, obstacles};
 use reeve_domain::tenant::Class;
@@ -7,7 +7,7 @@ use reeve_domain::{Command, Refusal};
 use crate::fixture::{TestCluster, name};
 
 #[test]
-fn a_dedicated_tenant_gets_an_empty_group_and_no_neighbour() {
+fn a_dedicated_tenant_gets_an_empty_group_and_never_shares_it() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -59,20 +59,20 @@ fn each_group_reports_why_it_cannot_take_a_tenant() {
         "vn-2 is down: its PostgreSQL does not answer, or takes no writes",
     ];
     assert_eq!(obstacles_for(&world, Class::Shared), all);
-    assert!(create(&mut world, 3, Class::Shared).is_err(), "placed on a group that is down");
+    assert!(create(&mut world, 3, Class::Shared).is_err(), "a tenant was placed on a group that is down");
 
     world.up("vn-2", true);
     let full = world.state.groups.get_mut(&name("vn-2")).unwrap();
     full.capacity = 1;
     assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is full: it holds 1 databases");
-    assert!(create(&mut world, 4, Class::Shared).is_err(), "placed beyond the group's capacity");
+    assert!(create(&mut world, 4, Class::Shared).is_err(), "a tenant was placed on a group that is full");
     world.state.groups.get_mut(&name("vn-2")).unwrap().fenced = true;
     assert_eq!(obstacles_for(&world, Class::Shared)[1], "vn-2 is fenced");
-    assert!(create(&mut world, 5, Class::Shared).is_err(), "placed on a group that is fenced");
+    assert!(create(&mut world, 5, Class::Shared).is_err(), "a tenant was placed on a group that is fenced");
 }
 
 #[test]
-fn no_tenant_is_placed_where_the_folder_of_its_schema_cannot_be_used() {
+fn a_tenant_is_not_placed_on_a_group_that_cannot_use_its_migration_folder() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);

@@ -1,4 +1,5 @@
-//! A restore with agents' records recovers changes made after the snapshot, and fences conflicts.
+//! Tests a registry restore that merges the agents' records into the snapshot. The records recover changes that were
+//! made after the snapshot. A tenant with conflicting data is fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use reeve_domain::{Command, Epoch, PlacementNumber, Revision, Stamp, State, Tena
 
 use crate::fixture::{TestCluster, name, sealed};
 
-/// The agents' stores, which keep the newest record on each subject.
+/// Simulates the record stores of all agents. Each agent keeps the newest record about each tenant or group.
 #[derive(Clone, Default)]
 struct AgentStore {
     records: BTreeMap<(String, Subject), Statement>,
@@ -150,7 +151,7 @@ fn records_older_than_the_snapshot_are_ignored() {
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
     kept.hear(&world.state);
-    // Add records from another history, in which a different tenant has the domain of `cho-ray`.
+    // Add records from a second cluster, in which a different tenant has the domain of `cho-ray`.
     let mut other = TestCluster::with_regions(&["vn"]);
     active(&mut other, 2, "cho-ray-old", "cho-ray.example");
     kept.hear(&other.state);
@@ -186,7 +187,7 @@ fn a_group_that_was_enrolled_after_the_snapshot_comes_back_with_its_agent() {
 }
 
 #[test]
-fn a_tenant_that_is_deleted_or_has_no_record_is_fenced_until_resumed_or_deleted() {
+fn a_tenant_with_a_deletion_record_or_no_record_is_fenced_until_resumed_or_deleted() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let mut kept = AgentStore::default();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
@@ -221,7 +222,7 @@ fn a_tenant_that_is_deleted_or_has_no_record_is_fenced_until_resumed_or_deleted(
 }
 
 #[test]
-fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_back() {
+fn two_tenants_with_the_same_claim_are_fenced_and_deleting_one_lets_the_other_resume() {
     let mut world = TestCluster::with_regions(&["vn"]);
     active(&mut world, 1, "cho-ray", "care.example");
     let snapshot = world.state.clone();
@@ -248,7 +249,7 @@ fn two_tenants_with_one_claim_are_both_fenced_and_the_one_that_stays_takes_it_ba
 }
 
 #[test]
-fn two_hosts_an_older_placement_number_or_conflicting_records_fence_a_tenant() {
+fn a_tenant_is_fenced_if_its_records_conflict_or_show_two_hosts_or_an_older_placement() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     let snapshot = world.state.clone();
     active(&mut world, 1, "cho-ray", "cho-ray.example");
@@ -387,7 +388,7 @@ proptest! {
         let mut snapshot = world.state.clone();
         for (at, act) in acts.iter().enumerate() {
             play(&mut world, *act);
-            // After step `deaf`, the agents receive no more records.
+            // After the action with index `deaf`, the agents receive no more records.
             if at <= deaf {
                 kept.hear(&world.state);
             }
@@ -425,7 +426,7 @@ proptest! {
         }
         let listed: BTreeMap<_, _> = state.claims.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         prop_assert_eq!(claims, listed);
-        // The verdicts have consecutive revisions, and the last one is State's.
+        // The verdicts have consecutive revisions, and the last verdict has the revision of the restored State.
         let mut last = restored.applied.revision;
         for (_, applied) in &restored.verdicts {
             prop_assert_eq!(applied.revision, last.next());
@@ -514,7 +515,7 @@ fn numbers() -> [(&'static str, SetNumber); 6] {
 }
 
 #[test]
-fn an_implausible_number_is_refused_naming_its_record_and_changes_nothing() {
+fn an_implausible_number_fails_the_restore_cleanly_and_the_error_names_the_record() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let snapshot = world.state.clone();
     active(&mut world, 1, "cho-ray", "cho-ray.example");

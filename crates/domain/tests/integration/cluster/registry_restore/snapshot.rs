@@ -1,4 +1,5 @@
-//! A restored State continues from its snapshot, with revisions and epochs above any that a client can have seen.
+//! Tests that a restored State continues from its snapshot. Its revisions and epochs must be higher than any value
+//! that a client could have seen before the restore.
 
 use reeve_domain::access::role::Role;
 use reeve_domain::audit::Verifier;
@@ -53,8 +54,8 @@ fn a_restore_bumps_every_counter_and_a_later_restore_bumps_it_further() {
     }
     assert!(node.node > before.next_node && first.next_node > node.node);
 
-    // Restoring the same snapshot an hour later gives higher revisions than the first restored cluster can have
-    // reached by then, even at a thousand changes per second.
+    // Restore the same snapshot again an hour later. The first restored cluster may have been running for that hour.
+    // Even if it made a thousand changes per second, the second cluster must not start at a lower revision.
     let hour = 3_600_000;
     let (second, later) = restored(&before, before.clock.plus_millis(hour));
     assert!(second.revision.0 >= first.revision.0 + hour);
@@ -62,7 +63,7 @@ fn a_restore_bumps_every_counter_and_a_later_restore_bumps_it_further() {
 }
 
 #[test]
-fn old_nodes_and_open_tokens_are_gone_and_other_principals_stay() {
+fn a_restore_removes_old_nodes_and_unused_tokens_but_keeps_other_principals() {
     let before = busy().state;
     let (after, node) = restored(&before, before.clock);
     assert_eq!(after.nodes.keys().collect::<Vec<_>>(), [&node.node]);

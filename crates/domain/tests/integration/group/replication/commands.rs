@@ -1,4 +1,4 @@
-//! Tables of operators' commands and their refusals.
+//! Tests the replication commands that an operator can send, and the reasons for refusing them.
 
 use reeve_domain::group::replication::commands::{Action, switchover_target};
 use reeve_domain::group::replication::{Cause, Durability, Phase};
@@ -49,7 +49,7 @@ fn a_failover_begins_an_election_in_a_new_epoch_in_any_phase() {
 }
 
 #[test]
-fn a_removed_standby_counts_until_the_primary_confirms_the_quorum_without_it() {
+fn the_old_quorum_stays_after_a_standby_is_removed_until_the_primary_confirms_the_new_quorum() {
     let mut scenario = Scenario::new();
     scenario.must(Action::RemoveMember(name("c")));
     assert_eq!(scenario.replication.quorums, [quorum("b c"), quorum("b")]);

@@ -1,4 +1,4 @@
-//! Builds a group outside State, and its members' reports.
+//! Builds a group and its members' reports directly, so that the failover planner can be tested without a State.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +64,7 @@ pub fn quorum(standbys: &str) -> Quorum {
     Quorum { standbys: standbys.split_whitespace().map(name).collect(), synchronous: !standbys.is_empty() }
 }
 
-/// A group, and what the registry knows of it.
+/// A group with its replication state, its members' latest reports and the current time.
 pub struct Scenario {
     pub group: Group,
     pub replication: Replication,
@@ -73,7 +73,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// The primary `a` with the synchronous standbys `b` and `c`, and `r` in another region. None has reported.
+    /// A group with the primary `a`, the synchronous standbys `b` and `c`, and the standby `r` in another region. No
+    /// member has sent a report yet.
     pub fn new() -> Scenario {
         let (mut group, mut replication) = group_of("a");
         for (member, region) in [("b", "home"), ("c", "home"), ("r", "far")] {
@@ -169,14 +170,15 @@ impl Scenario {
         self.must(Action::Switchover { target: name(target) })
     }
 
-    /// Replaces a member's report with a new one that has this role and the current epoch.
+    /// Replaces a member's report with a new report that has this role and the current epoch.
     pub fn report(&mut self, member: &str, role: Role) -> &mut Report {
         let report = self.seen.reports.entry(name(member)).or_default();
         *report = Report { epoch: self.replication.epoch, role, timeline: 1, ..Report::default() };
         report
     }
 
-    /// Makes `member` report as a primary that has applied the wanted quorum. Standbys not in `streaming` have stalled.
+    /// Makes `member` report as a primary that has applied the registry's newest quorum. Any standby that is not
+    /// listed in `streaming` is reported as stalled.
     pub fn primary(&mut self, member: &str, streaming: &str) -> &mut Scenario {
         let streaming = quorum(streaming).standbys;
         let status = |standby: &Name| StandbyStatus {
@@ -192,7 +194,7 @@ impl Scenario {
         self
     }
 
-    /// A standby that has just received WAL up to this position.
+    /// Makes `member` report as a standby that has just received WAL up to `lsn`.
     pub fn standby(&mut self, member: &str, lsn: u64) -> &mut Scenario {
         self.report(member, Role::Standby).position = Some(Position { wal_epoch: Epoch(1), lsn: Lsn(lsn) });
         self

@@ -1,4 +1,5 @@
-//! Tests that a restored registry waits for members that joined after the registry's backup was taken.
+//! A restored registry does not know the members that joined a group after the registry's backup was taken. These
+//! tests check that it waits for such members before it elects a primary.
 
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::group::replication::commands::Action;
@@ -60,7 +61,7 @@ fn restored_group_waits_for_a_standby_known_only_to_its_stopped_primary() {
 }
 
 #[test]
-fn the_wait_ends_when_the_member_joins_or_the_primary_runs() {
+fn the_wait_ends_when_the_forgotten_member_joins_or_the_primary_is_running() {
     let waiting = || {
         let mut scenario = Scenario::new();
         scenario.apply(Transition::AwaitMembers([name("d")].into()));

@@ -31,7 +31,7 @@ fn an_unhealthy_primary_is_replaced_only_by_a_healthy_standby() {
         ("during a switchover", |s| s.switch_to("b").failing("a"), "elect PrimaryStopped"),
         ("every disk is full", |s| s.failing("a b c").without_readers(), "PrimaryUnhealthy"),
         (
-            "commits may be on a stopped standby",
+            "a stopped standby may have commits that the other standby lacks",
             |s| s.failing("a").with_report("b", |r| r.role = Role::Stopped),
             "PrimaryUnhealthy",
         ),
@@ -53,14 +53,14 @@ fn a_strict_primary_that_is_cut_off_from_all_standbys_is_replaced() {
     check(cut_off, &[
         ("neither standby receives WAL", |s| s, "elect PrimaryStopped"),
         ("a slow link still carries WAL", |s| s.with_report("b", |r| r.quiet_ms = 900), "healthy"),
-        ("a successor would have no standby", |s| s.failing("b"), "healthy"),
+        ("a new primary would have no healthy standby", |s| s.failing("b"), "healthy"),
         ("the primary reaches one standby", |s| s.primary("a", "b"), "quorum b"),
         ("durability `available` needs no standby", |s| s.durability(Durability::Available), "async quorum"),
     ]);
 }
 
 #[test]
-fn an_unhealthy_standby_serves_no_reads_and_leaves_the_quorum_unless_a_strict_group_needs_it() {
+fn an_unhealthy_standby_serves_no_reads_and_stays_in_the_quorum_only_if_a_strict_group_needs_it() {
     #[rustfmt::skip]
     check(running, &[
         ("the other standby is healthy", |s| s.failing("b"), "quorum c"),
@@ -94,7 +94,7 @@ fn a_standby_that_was_promoted_by_hand_neither_wins_nor_blocks_a_safe_election()
         ("c has all the WAL that b acknowledged", |s| s.left_history("b", 5), "promote c"),
         ("c lacks WAL that b acknowledged", |s| s.left_history("b", 6), "missing b"),
         (
-            "the member that left the history is the old primary",
+            "the member whose WAL has diverged is the old primary",
             |s| s.standby("a", 9).left_history("a", 7).with_report("b", |r| r.role = Role::Stopped),
             "promote a",
         ),
@@ -102,7 +102,7 @@ fn a_standby_that_was_promoted_by_hand_neither_wins_nor_blocks_a_safe_election()
 }
 
 #[test]
-fn only_the_diverged_wal_of_a_member_is_dismissed() {
+fn diverged_wal_can_be_dismissed_only_for_a_current_member() {
     let mut scenario = Scenario::new();
     let dismiss = |member| Action::DismissWal { member: name(member), end: Lsn(7) };
     assert!(scenario.order(dismiss("stranger")).is_err());

@@ -1,4 +1,4 @@
-//! Tables of the planner's decisions.
+//! Table-driven tests of the failover planner's decisions.
 
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{
@@ -37,7 +37,7 @@ fn an_election_begins_only_when_the_primary_has_stopped_or_can_be_replaced() {
             "elect PrimaryLost",
         ),
         ("one standby still receives WAL", |s| s.expire().quiet("b", 0).standby("c", 0), "PrimaryStillStreams"),
-        ("one standby is lost too", |s| s.expire().quiet("b", 0), "missing c"),
+        ("the primary and one standby are lost", |s| s.expire().quiet("b", 0), "missing c"),
         ("failover is paused", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1), "Paused"),
         ("the pause is over", |s| s.expire().quiet("b", 0).quiet("c", 0).pause(1).wait(1), "elect PrimaryLost"),
         ("a smaller quorum is not confirmed", |s| s.want("b").expire().quiet("b", 0), "missing c"),
@@ -52,11 +52,11 @@ fn an_election_begins_only_when_the_primary_has_stopped_or_can_be_replaced() {
 }
 
 #[test]
-fn the_quorum_follows_the_local_standbys_that_stream() {
+fn the_quorum_consists_of_the_local_standbys_that_are_streaming() {
     #[rustfmt::skip]
     check(Scenario::new, &[
-        ("a stalled standby leaves", |s| s.primary("a", "b"), "quorum b"),
-        ("a remote standby never joins", |s| s.primary("a", "b c r"), "healthy"),
+        ("a stalled standby leaves the quorum", |s| s.primary("a", "b"), "quorum b"),
+        ("a remote standby never joins the quorum", |s| s.primary("a", "b c r"), "healthy"),
         ("a strict group keeps its last standbys", |s| s.primary("a", ""), "SetReadable({})"),
         (
             "durability `available` needs no standby",
@@ -90,10 +90,10 @@ fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
             "promote b with c",
         ),
         ("one report is not enough", |s| s.stopped("a").standby("b", 5), "missing c"),
-        ("a standby lease may be valid", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
-        ("the registry lease may be valid", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
+        ("the lease from a standby may be valid", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
+        ("the lease from the registry may be valid", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
         ("both leases have expired", |s| s.expire().quiet("b", 5).quiet("c", 5), "promote b with c"),
-        ("no standby is safe", |s| s.standby("a", 7).standby("b", 5), "promote a with b"),
+        ("no standby is known to have every commit", |s| s.standby("a", 7).standby("b", 5), "promote a with b"),
         ("a standby is about to report", |s| s.standby("a", 7).standby("b", 5).late("c"), "missing c"),
         (
             "the late standby never reports",
@@ -107,7 +107,7 @@ fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
             "promote a with b c",
         ),
         (
-            "async, and the old primary has more",
+            "durability is `async`, and the old primary has the most WAL",
             |s| s.make_async().standby("a", 7).standby("b", 5).standby("c", 5),
             "promote a with async b c",
         ),
@@ -144,7 +144,7 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
             "promote b with async ",
         ),
         (
-            "async, and the old primary's agent has left",
+            "durability is `async`, and the old primary's agent no longer reports",
             |s| s.make_async().standby("b", 5).standby("c", 5).expire().quiet("b", 5).quiet("c", 5),
             "FinalWalMissing",
         ),
@@ -154,7 +154,7 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
             "promote b with c",
         ),
         (
-            "async, and no standby has the final WAL",
+            "durability is `async`, and no standby has the final WAL",
             |s| s.make_async().stopped("a").standby("b", 5).standby("c", 4).expire(),
             "FinalWalMissing",
         ),
@@ -162,13 +162,13 @@ fn a_switchover_needs_only_a_standby_with_the_final_wal() {
 }
 
 #[test]
-fn a_forced_failover_waits_for_the_leases_that_it_can_see() {
+fn a_forced_failover_waits_for_all_known_leases_to_expire() {
     #[rustfmt::skip]
     check(|| electing(Cause::Forced, Some("r"), None), &[
         ("the registry's lease may still be valid", |s| s.quiet("r", 1), "LeaseValid"),
         ("the primary's whole site is lost", |s| s.expire().quiet("r", 1), "promote r with async "),
         ("the target is missing", |s| s.expire().quiet("b", 5).quiet("c", 5), "NoCandidate"),
-        ("the old primary does not win meanwhile", |s| s.standby("a", 5).standby("r", 1), "LeaseValid"),
+        ("the old primary is not promoted during the wait", |s| s.standby("a", 5).standby("r", 1), "LeaseValid"),
         ("a standby has just extended the lease", |s| s.expire().quiet("r", 1).standby("b", 5), "LeaseValid"),
         (
             "a standby never learns of the election",
@@ -187,13 +187,13 @@ fn a_promotion_ends_with_a_confirmed_quorum_or_a_new_election() {
     };
     #[rustfmt::skip]
     check(promoting, &[
-        ("not promoted yet", |s| s, "promoting b"),
+        ("the candidate is not promoted yet", |s| s, "promoting b"),
         ("the quorum is confirmed", |s| s.primary("b", "c"), "Open { timeline: 1 }"),
         ("the quorum is not confirmed", |s| s.primary("b", "c").want("c"), "promoting b"),
-        ("another standby streams instead", |s| s.want("c").primary("b", "a").want("c"), "quorum a"),
-        ("strict, without a standby", |s| s.want("").primary("b", ""), "b needs a standby"),
+        ("only a standby outside the quorum is streaming", |s| s.want("c").primary("b", "a").want("c"), "quorum a"),
+        ("durability is `strict`, and there is no standby", |s| s.want("").primary("b", ""), "b needs a standby"),
         (
-            "`available`, without a standby",
+            "durability is `available`, and there is no standby",
             |s| s.durability(Durability::Available).want("").primary("b", ""),
             "Open { timeline: 1 }",
         ),
@@ -222,7 +222,7 @@ fn a_promotion_ends_with_a_confirmed_quorum_or_a_new_election() {
 }
 
 #[test]
-fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
+fn a_restored_registry_adopts_a_primary_with_a_newer_epoch_and_otherwise_waits() {
     let restored = || {
         let mut scenario = Scenario::new();
         scenario.replication.forget_quorum(Revision(1));
@@ -230,15 +230,16 @@ fn a_restored_registry_adopts_a_newer_primary_and_overrules_no_newer_epoch() {
     };
     #[rustfmt::skip]
     check(restored, &[
-        ("a newer primary", |s| s.stopped("a").primary("b", "c").in_epoch("b", 4), "adopt b"),
-        ("a newer standby", |s| s.stopped("a").standby("b", 5).in_epoch("b", 4), "waits for c r"),
+        ("a primary reports a newer epoch", |s| s.stopped("a").primary("b", "c").in_epoch("b", 4), "adopt b"),
+        ("a standby reports a newer epoch", |s| s.stopped("a").standby("b", 5).in_epoch("b", 4), "waits for c r"),
     ]);
 
     let mut scenario = restored();
     scenario.primary("b", "c").in_epoch("b", 4).commit();
     assert_eq!((&scenario.group.primary, scenario.group.epoch), (&name("b"), Epoch(5)));
     assert_eq!(scenario.replication.quorums, [Quorum::unknown(), quorum("a c")]);
-    // The former primary `a` may have diverged, so the new quorum is confirmed only once `a` streams.
+    // The WAL of the former primary `a` may have diverged. The new quorum includes `a`, so the planner confirms that
+    // quorum only once `a` is streaming.
     scenario.primary("b", "c");
     let report = scenario.seen.reports.get_mut(&name("b")).unwrap();
     report.standbys.get_mut(&name("a")).unwrap().stalled_ms = 0;
@@ -282,7 +283,7 @@ fn the_history_keeps_the_newest_promotions() {
 }
 
 #[test]
-fn a_quorum_is_blocked_by_one_member_of_every_set_that_can_acknowledge() {
+fn a_quorum_is_blocked_once_too_few_standbys_remain_to_acknowledge_a_commit() {
     for (standbys, acks, needed) in [("b", 1, 1), ("b c", 1, 2), ("b c d", 2, 2), ("b c d e", 2, 3)] {
         let quorum = quorum(standbys);
         let is_blocked =
@@ -312,8 +313,8 @@ fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
             |s| s.uses_lease(1_000).lease(3_000).lease(1_000),
             "healthy",
         ),
-        ("confirmed, and valid", |s| s.uses_lease(1_000).commit().all_silent_for(1_009), "healthy"),
-        ("confirmed, and expired", |s| s.uses_lease(1_000).commit().all_silent_for(1_010), "elect PrimaryLost"),
+        ("the confirmed lease is valid", |s| s.uses_lease(1_000).commit().all_silent_for(1_009), "healthy"),
+        ("the confirmed lease expired", |s| s.uses_lease(1_000).commit().all_silent_for(1_010), "elect PrimaryLost"),
         (
             "the election waits only for the short lease",
             |s| s.uses_lease(1_000).commit().all_silent_for(1_010).commit().all_silent_for(1_010),
@@ -375,7 +376,7 @@ impl Scenario {
         self
     }
 
-    /// Sets how long neither the registry nor the standbys have received anything from the primary.
+    /// Simulates a primary that has sent nothing to the registry or to the standbys for `millis`.
     fn all_silent_for(&mut self, millis: u64) -> &mut Scenario {
         self.seen.lease_age_ms = millis;
         for member in ["b", "c"] {
@@ -395,7 +396,7 @@ impl Scenario {
         self
     }
 
-    /// A standby that has not learned of the election.
+    /// Makes `member` report as a standby that has not learned of the election yet.
     fn late(&mut self, member: &str) -> &mut Scenario {
         self.report(member, Role::Standby).epoch = Epoch(1);
         self
@@ -406,7 +407,7 @@ impl Scenario {
         self
     }
 
-    /// A standby that has received nothing for the length of a lease.
+    /// Makes `member` report as a standby that has received no WAL for so long that the primary's lease has expired.
     pub(super) fn quiet(&mut self, member: &str, lsn: u64) -> &mut Scenario {
         self.standby(member, lsn);
         self.seen.reports.get_mut(&name(member)).unwrap().quiet_ms = LEASE_EXPIRED_MS;

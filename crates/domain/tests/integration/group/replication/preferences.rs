@@ -1,4 +1,4 @@
-//! What zones and priorities mean for the quorum and for elections.
+//! Tests how the members' zones and priorities affect the quorum and elections.
 
 use reeve_domain::group::replication::Cause;
 use reeve_domain::group::replication::commands::{Action, switchover_target};

@@ -1,4 +1,4 @@
-//! Elections after a restore of the registry, and commands that would discard commits.
+//! Tests elections after a restore of the registry, and the commands that could discard committed transactions.
 
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{Cause, Durability, Lsn, Position, Transition, data_loss};
@@ -38,7 +38,7 @@ impl Scenario {
 }
 
 #[test]
-fn the_election_begins_when_all_members_are_back_in_whatever_order() {
+fn the_election_begins_once_all_members_have_reported_in_any_order() {
     let members = ["a", "b", "c", "r"];
     for first in 0..members.len() {
         let mut scenario = restored();
@@ -57,7 +57,7 @@ fn the_election_begins_when_all_members_are_back_in_whatever_order() {
             |s| s.stopped("a").stopped("b").stopped("c").expire(),
             "waits for r",
         ),
-        ("a group that is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
+        ("the group is not strict", |s| s.durability(Durability::Available).without_b().expire(), "waits for b"),
         ("the primary still runs", |s| s.primary("a", "b c r"), "ConfirmQuorum"),
         (
             "the backup was taken during an election",
@@ -71,10 +71,10 @@ fn the_election_begins_when_all_members_are_back_in_whatever_order() {
 }
 
 #[test]
-fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
+fn the_member_with_the_newest_epoch_is_promoted_even_if_a_stale_member_has_more_wal() {
     #[rustfmt::skip]
     check(electing, &[
-        ("no position yet", |s| s, "waits for a b c r"),
+        ("no member has reported a WAL position", |s| s, "waits for a b c r"),
         (
             "no failover has happened since the backup",
             |s| s.holds("a", 1, 5).holds("b", 1, 5).holds("c", 1, 4).holds("r", 1, 4),
@@ -86,12 +86,12 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
             "distrust a",
         ),
         (
-            "after the former primary is distrusted",
+            "the former primary has been marked as distrusted",
             |s| s.without_b().holds("a", 1, 99).holds("b", 2, 9).commit(),
             "promote b with c",
         ),
         (
-            "a pause does not favour the former primary",
+            "pausing failover does not favour the former primary",
             |s| s.pause(600_000).without_b().holds("b", 2, 9).commit(),
             "promote b with c",
         ),
@@ -107,7 +107,7 @@ fn the_member_with_the_newest_epoch_is_promoted_however_long_a_stale_wal_is() {
 }
 
 #[test]
-fn members_that_may_hold_another_promotion_are_cloned_again() {
+fn members_that_may_have_wal_from_another_promotion_are_cloned_again() {
     let mut scenario = electing();
     scenario.must(failover(None, true)).without_b().expire().commit().commit();
     scenario.apply(Transition::Open { timeline: 3 });
@@ -118,7 +118,7 @@ fn members_that_may_hold_another_promotion_are_cloned_again() {
 }
 
 #[test]
-fn a_command_that_may_discard_commits_needs_the_loss_to_be_accepted() {
+fn a_command_that_may_discard_commits_is_refused_unless_the_operator_accepts_the_loss() {
     type Change = fn(&mut Scenario) -> &mut Scenario;
     let set = |durability| Action::SetDurability(Some(durability));
     let (remove, reinit) = (|m: &str| Action::RemoveMember(name(m)), |m: &str| Action::Reinit(name(m)));

@@ -1,10 +1,10 @@
-//! What is wrong, and how busy the fleet is: alerts, tenants' health and the history of load.
+//! Monitors the fleet: alerts, tenants' health and the history of load.
 //!
 //! `alert_rules` decides which alerts should be open, and `alert` keeps them in State. `redact` removes tenants' values
 //! from the statements and messages that operators are shown.
 //!
-//! This module reads the data of the other modules. Only two of them use it: `compliance` reads it, and `machine`
-//! stores the alerts and applies their commands.
+//! This module reads the data of the other modules, but only two modules depend on it. `compliance` reads monitoring
+//! data, and `machine` stores the alerts and applies the alert commands.
 
 pub mod alert;
 pub mod alert_rules;

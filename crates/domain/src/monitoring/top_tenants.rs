@@ -35,7 +35,7 @@ impl By {
 /// The ranked tenants of some groups.
 #[derive(Debug, Default)]
 pub struct Ranking<'a> {
-    /// The highest load first. A tenant's load is the sum over all members of its group.
+    /// The tenants, with the highest load first. A tenant's load is the sum over all members of its group.
     pub tenants: Vec<(&'a Tenant, Load)>,
     /// Members without recent figures.
     pub not_checked: Vec<&'a Name>,
@@ -71,8 +71,8 @@ pub fn rank<'a>(
     ranking
 }
 
-/// One tenant's load on all members together, and whether each of them has recent figures.
-/// `None` if the primary has none.
+/// One tenant's load, summed over the members of its group. The `bool` is true if every member has recent figures.
+/// Returns `None` if the primary has no recent figures for the tenant.
 pub fn of_tenant(state: &State, tenant: &Tenant, reports: &Reports, now: Stamp) -> Option<(Load, bool)> {
     let group = state.groups.get(&tenant.placement.group)?;
     let report = |member: &Name| reports.with_load(member, now).filter(|_| !state.is_silent(member));

@@ -1,5 +1,5 @@
-//! Takes the tenants of a group to other groups:
-//! a drain or an upgrade moves them, and a recovery restores those of a lost group.
+//! Evacuations, which take a group's tenants to other groups. A drain or an upgrade moves the tenants. A recovery
+//! restores the tenants of a lost group.
 //!
 //! An evacuation is a list of tenants. The leader proposes [`Advance`] whenever [`due`] names a group. Each `Advance`
 //! records the operations that have ended and starts at most one more.
@@ -24,7 +24,8 @@ use crate::relocation::move_tenant;
 use crate::tenant::Tenant;
 use crate::values::{Name, Slug};
 
-/// The code with which an agent reports that the end of a WAL archive has no complete database of a tenant.
+/// An agent reports this code if it has replayed a WAL archive to the end and found no complete database for the
+/// tenant.
 pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
 /// The most tenants that are recovered at once. A drain moves one at a time.
 const CONCURRENT_RECOVERIES: usize = 4;
@@ -61,7 +62,7 @@ pub enum Method {
     /// A scratch server replays the WAL archive. The database is dumped from there and loaded on the target.
     Archive,
     Backup,
-    /// Only a copy is loaded, before an upgrade moves any tenant.
+    /// A trial load. A copy of the database is loaded on the target as a test, before an upgrade moves any tenant.
     Trial,
 }
 
@@ -74,11 +75,11 @@ pub struct Evacuation {
     pub actor: String,
     pub started: Stamp,
     pub ended: Option<Stamp>,
-    /// In the order in which they start.
+    /// The tenants, in the order in which their operations start.
     pub tenants: Vec<Entry>,
     /// Set if the whole server is restored.
     pub server: Option<ServerRestore>,
-    /// Why the whole server is not restored, although the plan allows that.
+    /// Why the whole server is not restored. Set only if the plan allows a whole-server restore.
     pub why_not_server: Option<String>,
     /// Why the evacuation has stopped. Its remaining tenants are then not moved or recovered.
     pub stopped: Option<String>,
@@ -102,7 +103,7 @@ pub struct Entry {
     pub to: Option<Name>,
     /// For a recovery: the time up to which the database contains commits.
     pub data_time: Option<Stamp>,
-    /// Its database's size when the evacuation started.
+    /// The size of the tenant's database when the evacuation started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured_bytes: Option<u64>,
 }
@@ -114,7 +115,7 @@ pub enum Progress {
     Waiting,
     Running,
     Done,
-    /// Its operation could not start.
+    /// The tenant's operation could not start.
     Refused(Box<Refusal>),
     Failed {
         is_undone: bool,
@@ -123,19 +124,19 @@ pub enum Progress {
     },
 }
 
-/// Starts an evacuation. Repeating it while it runs changes nothing.
+/// Starts an evacuation. Repeating this command while the evacuation runs changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
     pub group: Name,
     pub plan: Plan,
     pub accept_differences: bool,
-    /// Empty: all of the group's tenants.
+    /// The tenants to evacuate. An empty list means all of the group's tenants.
     pub tenants: Vec<TenantId>,
     /// How its tenants are moved. `None`: offline, as before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
-    /// The sizes of the databases, as their agent last reported them. Only with `options`.
+    /// The sizes of the databases, as their agent last reported them. Set only if `options` is set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub measured_bytes: BTreeMap<TenantId, u64>,
 }
@@ -213,7 +214,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     Ok(changed(&order.group))
 }
 
-/// The named tenants in their order, or all of the group's by slug.
+/// The tenants that the command names, in the given order. If it names no tenant, returns all of the group's tenants,
+/// sorted by slug.
 fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenant>, Refusal> {
     let mut seen = BTreeSet::new();
     let named = order.tenants.iter().filter(|id| seen.insert(*id));
@@ -272,6 +274,7 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
             change = if cancelled.happened { cancelled } else { change };
         }
     } else if evacuation.server.is_some() && evacuation.is_target_ready(state) {
+        // The whole server has already been restored on the target, so it is too late to cancel.
         let why = "its server is restored already, and the last tenants are being taken over; wait for that";
         return Err(Refusal::field("group", why));
     }
@@ -280,8 +283,8 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
     Ok(change)
 }
 
-/// Previews a group's evacuation.
-/// Each waiting tenant shows the refusal that it would get now, or its method and target.
+/// Previews a group's evacuation. For each waiting tenant, the result shows the method and target, or the refusal that
+/// the tenant would get now.
 pub fn preview(state: &State, at: Stamp, group: &Name) -> Result<Evacuation, Refusal> {
     let mut state = state.clone();
     let mut evacuation = remove_from_state(&mut state, group)?;
@@ -319,7 +322,7 @@ fn changed(group: &Name) -> Change {
     Change::of(format!("{RESOURCE_PREFIX}evacuation/{group}"))
 }
 
-/// The evacuation that an audit record's resource names.
+/// Finds the evacuation that is named in the `resource` field of an audit record.
 pub(crate) fn of_resource<'a>(state: &'a State, resource: &str) -> Option<&'a Evacuation> {
     let group = resource.strip_prefix(RESOURCE_PREFIX)?.strip_prefix("evacuation/")?;
     get(state, &Name::parse(group).ok()?).ok()
@@ -354,7 +357,7 @@ impl Entry {
         }
     }
 
-    /// Copies the method, the target and the data's time from the tenant's operation.
+    /// Copies the method, the target and `data_time` from the tenant's operation.
     fn update_from(&mut self, operation: &Operation) {
         match operation.task.as_deref() {
             Some(Task::Move(task)) => self.to = Some(task.to.clone()),
@@ -370,7 +373,8 @@ impl Entry {
 }
 
 impl Evacuation {
-    /// Whether the target's server is still to be replaced. Until then, only the operation that replaces it runs.
+    /// Whether a whole-server restore has yet to replace the target's server. While this is true, only the operation
+    /// that replaces the server runs.
     pub fn awaits_server(&self) -> bool {
         self.server.as_ref().is_some_and(|server| server.data_time.is_none())
     }
@@ -406,8 +410,8 @@ impl Evacuation {
         self.count(&Progress::Running) == 0 && (self.stopped.is_some() || self.count(&Progress::Waiting) == 0)
     }
 
-    /// The tenant that may start now. If the target is restarting, the tenant waits;
-    /// if it is fenced, the tenant is refused.
+    /// The index of the tenant whose operation may start now. While the target is restarting, the tenants wait. If the
+    /// target is fenced, the next tenant is still returned, and its operation is then refused.
     fn next(&self, state: &State) -> Option<usize> {
         let concurrency = match self.plan {
             Plan::Recover(_) if !self.awaits_server() => CONCURRENT_RECOVERIES,
@@ -429,8 +433,8 @@ impl Evacuation {
         }
     }
 
-    /// How a running tenant's operation has ended, if it has.
-    /// A stuck operation counts as ended, unless the other tenants are waiting for it to restore the whole server.
+    /// The outcome of a tenant's operation, if the entry is still marked as running but the operation has ended. A
+    /// stuck operation counts as ended, unless the other tenants are waiting for it to restore the whole server.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
         let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {

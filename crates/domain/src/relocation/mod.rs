@@ -2,8 +2,8 @@
 //!
 //! The data travels through a backup store, and the commands are variants of [`crate::backup::Command`].
 //!
-//! Other modules ask `move_tenant::involves` whether a tenant is moving from or to a group, and ask
-//! `online::other_operations` what may happen to a tenant during an online move.
+//! Other modules call `move_tenant::involves` to find out whether a tenant is moving from or to a group. They use
+//! `online::other_operations` to check what is allowed during a tenant's online move.
 
 pub mod evacuation;
 pub mod move_back;

@@ -1,9 +1,12 @@
 //! The operation that takes a tenant back to the group that it was moved from, with the data that it left there.
 //!
-//! Nothing is copied from the present group, so the writes made there are lost, and the PostgreSQL versions do not
-//! matter. The database that the move left behind cannot be reused, because it has lost its owners, grants and
-//! role-bound policies. The backup that the move took is loaded instead. It was taken while writes were refused, so it
-//! has the same rows.
+//! Nothing is copied from the tenant's current group. The writes made there are therefore lost, and the current group
+//! may run a newer PostgreSQL version.
+//!
+//! The database that the move left behind cannot be reused. The move dropped the tenant's roles there, so the database
+//! has lost its owners, its grants and the policies that name those roles. Instead, this operation loads the backup
+//! that the move took. That backup was taken while writes were refused, so it has the same rows as the database that
+//! was left behind.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +29,7 @@ use crate::values::Name;
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The tenant's slug, typed as confirmation. A comparison needs none.
+    /// The tenant's slug, typed as confirmation. It is not needed with `compare_only`.
     pub confirm: String,
     /// Only lists what would be lost.
     pub compare_only: bool,
@@ -41,14 +44,15 @@ pub struct MoveBack {
     pub from: Name,
     pub to: Name,
     pub backup: BackupRef,
-    /// What was committed after this is lost.
+    /// Transactions that committed after this time are lost.
     pub data_time: Stamp,
     pub schema_version: u32,
     pub schema_checksum: String,
     pub accept_differences: bool,
 }
 
-/// The database that a tenant's last move left behind, while it is kept, and that move's backup.
+/// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
+/// no longer kept.
 pub fn source<'a>(state: &'a State, tenant: &TenantId) -> Option<(&'a KeptDatabase, &'a Backup)> {
     let (catalog, here) = (state.backups.get(tenant)?, &state.tenants.get(tenant)?.placement.group);
     let arrived = window::arrival(state, tenant)?;
@@ -154,8 +158,8 @@ impl Workflow for MoveBack {
         }
         let tenant = &operation.tenant;
         let schema = state.tenant(tenant)?.schema.clone();
-        // Record the replaced database now, while the tenant's row still has its schema version. The database cannot
-        // expire before this operation has retired it.
+        // Record the replaced database now, while the tenant's row still has that database's schema version.
+        // Recording it this early is safe, because the database cannot expire before this operation has retired it.
         let kept = KeptDatabase {
             name: backup::kept_database(tenant, &operation.id),
             group: self.from.clone(),
@@ -168,7 +172,8 @@ impl Workflow for MoveBack {
         window::depart(state, at, tenant, &self.from);
         backup::edit(state, tenant, |catalog| {
             catalog.kept.push(kept);
-            // Make a new backup due: the last one may hold the writes that this move back has just discarded.
+            // Setting `replaced` makes a new backup due. The latest backup may contain writes that this operation has
+            // just discarded.
             catalog.replaced = Some(at);
         });
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;

@@ -42,7 +42,7 @@ pub struct Start {
     /// `None`: an offline move, as before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
-    /// The database's size, as its agent last reported it. Only with `options`.
+    /// The database's size, as its agent last reported it. Set only if `options` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured_bytes: Option<u64>,
 }
@@ -58,7 +58,7 @@ pub struct Move {
     /// Continues even if the loaded database differs from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
-    /// Set if it was started with options.
+    /// Set if the move was started with `Start::options`, even if the move is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub online: Option<Box<Online>>,
 }
@@ -105,7 +105,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 }
 
 impl Move {
-    /// The backup that its steps take or load at present.
+    /// The backup that the move's steps currently work with. An online move uses its first backup until the switch.
     pub fn current_take(&self) -> &Take {
         self.first().filter(|_| !self.has_switched_online()).unwrap_or(&self.take)
     }
@@ -199,8 +199,8 @@ impl Move {
                         first.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
                     }
                     (None, _) => return Err(task::missing_result()),
-                    // This is the backup of the closed source. It lacks what has been written on the target since, so
-                    // keep `replaced` set: a backup of the target is still due.
+                    // This is the backup of the closed source. It lacks the writes made on the target since the
+                    // switch. Keep `replaced` set, so that a backup of the target is still due.
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
@@ -244,7 +244,8 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
     state.cluster.version >= version::RELEASE_0_2 && source.members.iter().all(is_able)
 }
 
-/// The named group, or the one in the named region that has the fewest tenants.
+/// Chooses a move's target. If `to` names a group, that group is the target. Otherwise the target is the suitable
+/// group with the fewest tenants in region `to`, which defaults to the tenant's current region.
 pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {
@@ -292,7 +293,8 @@ fn arrivals(state: &State, group: &Name) -> usize {
     state.open_operations().filter(arrives).count()
 }
 
-/// Whether a tenant is moving from or to a group, and so may have a database there without being placed there.
+/// Whether a tenant is moving from or to a group. If so, the group may have a database of the tenant even though the
+/// tenant is placed elsewhere.
 pub fn involves(state: &State, tenant: &TenantId, group: &Name) -> bool {
     let task = state.holder(tenant).and_then(|operation| operation.task.as_deref());
     match task {
@@ -377,15 +379,16 @@ impl Workflow for Move {
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
-        // If a move with a `plan_move` step ended before its backup began, do not record a failed backup.
+        // A move with a `plan_move` step may end before its backup begins. Do not record that as a failed backup.
         let has_begun = operation.step(Goal::TakeBackup).is_some_and(|step| step.attempt > 0);
         if has_begun || operation.step(Goal::PlanMove).is_none() {
             self.current_take().ended(state, at, operation);
         }
     }
 
-    /// Skips undoing the load, so that writes on the source resume even if the target is down. The loaded database is
-    /// still dropped later, together with the tenant's database on the target.
+    /// Skips undoing the load. That undo would run on the target before the source is unfrozen, so a target that is
+    /// down would keep the tenant's writes blocked. The loaded database is still dropped later, together with the
+    /// tenant's database on the target.
     fn skips_undo(&self, goal: Goal) -> bool {
         goal == Goal::LoadDatabase
     }

@@ -1,4 +1,5 @@
-//! The operation that loads a copy of a tenant on another group, checks it as a move does, and drops it.
+//! The trial load. This operation loads a copy of a tenant on another group, checks the copy as a move would, and then
+//! drops the copy.
 //!
 //! The tenant's writes continue.
 
@@ -60,7 +61,8 @@ pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
 }
 
 impl Workflow for TrialLoad {
-    /// Checks the target. The tenant must not be placed there, because the last step drops its roles on the target.
+    /// Checks the target. The tenant must not be placed there, because the last step drops the tenant's roles on the
+    /// target.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         let tenant = state.tenant(tenant)?;
         tenant.check_has_database()?;

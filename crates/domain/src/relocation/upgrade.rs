@@ -22,7 +22,7 @@ pub const WAVE_SIZE_MAX: u32 = 64;
 #[serde(deny_unknown_fields)]
 pub struct Upgrade {
     pub to: Name,
-    /// The number of tenants per wave. The first wave always has just one.
+    /// The number of tenants per wave. The first wave always has just one tenant.
     pub wave_size: u32,
     /// Ends after the trial loads.
     pub trial_only: bool,
@@ -71,7 +71,7 @@ impl Upgrade {
         ])
     }
 
-    /// The wave of the tenant at this position, counted from 1.
+    /// The number of the wave that moves the tenant at `index`. Waves are numbered from 1.
     pub fn wave(&self, index: usize) -> u32 {
         1 + (index as u32).div_ceil(self.wave_size.max(1))
     }
@@ -89,7 +89,8 @@ impl Upgrade {
         (self.wave(waiting) == self.wave(unfinished)).then_some(waiting)
     }
 
-    /// Turns the trials into moves once all have passed. Returns why the upgrade stops, if it must.
+    /// Once all trial loads have passed, queues a move for each tenant. If a move has failed, returns the reason for
+    /// stopping the upgrade.
     pub(super) fn review(&self, tenants: &mut [Entry]) -> Option<String> {
         let has_failed = |e: &Entry| matches!(e.progress, Progress::Refused(_) | Progress::Failed { .. });
         if tenants.iter().all(|entry| entry.method == Method::Move) {

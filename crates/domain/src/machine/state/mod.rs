@@ -36,7 +36,7 @@ use crate::values::{Claim, Name};
 #[serde(deny_unknown_fields)]
 pub struct State {
     pub revision: Revision,
-    /// The highest stamp applied.
+    /// The latest timestamp of any log entry that was applied.
     pub clock: Stamp,
     pub cluster: Cluster,
     pub policy_rev: u64,
@@ -44,7 +44,8 @@ pub struct State {
     pub next_node: NodeId,
     pub regions: OrdMap<Name, Region>,
     pub groups: OrdMap<Name, Group>,
-    /// Tenants and operations are behind an `Arc`, because each change to the map copies the adjacent entries.
+    /// Each tenant and each operation is wrapped in an `Arc`. Changing one entry of an `OrdMap` copies the adjacent
+    /// entries, and an `Arc` is cheap to copy.
     #[serde(deserialize_with = "packed::tenants")]
     pub tenants: OrdMap<TenantId, Arc<Tenant>>,
     /// The ids of deleted tenants, which are never reused.
@@ -82,10 +83,10 @@ pub struct State {
     /// The webhook has received every alert state change up to this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alerts_told: Option<Revision>,
-    /// Pushed schema channels. Left out while empty, so that earlier states keep their hashes.
+    /// The schema channels that were pushed. Left out while empty, so that earlier states keep their hashes.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schemas: OrdMap<Name, Arc<Channel>>,
-    /// The compressed content of their files. Left out while empty.
+    /// The compressed content of the channels' files. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schema_chunks: OrdMap<ChunkHash, StoredChunk>,
     /// The newest certificate issued to each agent, service and person, by principal. Left out while empty.
@@ -109,7 +110,7 @@ pub struct State {
     /// The groups that take no new tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub cordoned: OrdSet<Name>,
-    /// The groups whose site works without the registry. Left out while empty.
+    /// The groups whose site keeps working while it is cut off from the registry. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub offline_sites: OrdMap<Name, crate::group::offline::Site>,
     /// The ICU locale of each tenant that has one. Left out while empty.
@@ -124,7 +125,7 @@ pub struct State {
     /// The groups that get no new databases for lack of disk space or connections. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub shortages: OrdMap<Name, crate::group::usage::shortage::Shortage>,
-    /// The error of each node whose provider fails to open the key ring. Left out while empty.
+    /// The error of each node whose key provider cannot decrypt the key ring. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub key_failures: OrdMap<NodeId, String>,
     /// The members whose agents send no heartbeats. Left out while empty.
@@ -133,7 +134,7 @@ pub struct State {
     /// The damaged databases of each member that has some. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub damage: OrdMap<Name, crate::group::integrity::Damaged>,
-    /// The audit store, and the heads of members' chains. Left out while empty.
+    /// The audit store, and the head of each member's chain of audit records. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit::store::AuditStore::is_empty")]
     pub audit_store: crate::audit::store::AuditStore,
     /// The regions' own audit stores. Left out while empty.
@@ -142,13 +143,14 @@ pub struct State {
     /// The scheduled verification of the audit stores. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit::store::verification::Verification::is_empty")]
     pub audit_verification: crate::audit::store::verification::Verification,
-    /// The sinks of each tenant's removed streams, also after the tenant was deleted. Left out while empty.
+    /// The sinks of each tenant's removed streams. An entry stays after its tenant is deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_sinks: OrdMap<TenantId, OrdSet<crate::tenant::lineage::Destination>>,
     /// Personal and read-only database logins. Some may have expired. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub logins: OrdMap<crate::ids::LoginId, crate::access::database_login::Login>,
-    /// Copies of tenants, and the keys of masked copies and exports in progress. Left out while empty.
+    /// The tenants that are copies of other tenants, and the masking keys of running copies and exports. Left out
+    /// while empty.
     #[serde(default, skip_serializing_if = "crate::backup::mask::Masks::is_empty")]
     pub masks: crate::backup::mask::Masks,
     /// The tenants that were erased. Left out while empty.
@@ -157,10 +159,11 @@ pub struct State {
     /// The replication state of each group that has had a second member. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub replication: OrdMap<Name, Replication>,
-    /// The groups whose server a provider runs. Left out while empty.
+    /// The groups whose server is run by an external provider. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
-    /// What each group's primary has yet to confirm before clients are sent to it. Left out while empty.
+    /// The pending confirmations of each group's primary. Clients are sent to a primary only after its agent confirms
+    /// that PostgreSQL admits them. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub openings: OrdMap<Name, crate::group::primary_opening::Opening>,
     /// Access policies and approvals. Left out while unused.
@@ -184,10 +187,10 @@ pub struct State {
     /// The stores that are copies of others. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub store_copies: OrdMap<Name, backup::store::copy::StoreCopy>,
-    /// The policy of tenants that have none of their own. Left out while it is the built-in one.
+    /// The backup policy for tenants without a policy of their own. Left out while the built-in policy applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<backup::Policy>,
-    /// Each tenant's backups, also after it was deleted. Left out while empty.
+    /// Each tenant's backups. An entry stays after its tenant is deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backups: OrdMap<TenantId, Arc<Catalog>>,
     /// Each group's WAL archives, oldest first. Left out while empty.
@@ -196,13 +199,13 @@ pub struct State {
     /// Each group's last drain or recovery. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub evacuations: OrdMap<Name, Arc<relocation::evacuation::Evacuation>>,
-    /// Rollouts, and what is known of migrated tenants. Left out while empty.
+    /// Rollouts, and the schema status of migrated tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "Migrations::is_empty")]
     pub migrations: Migrations,
     /// API tokens, sessions, and the people who use single sign-on. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::access::identity::Identities::is_empty")]
     pub identities: crate::access::identity::Identities,
-    /// The open maintenance runs, and the latest that ended. Left out while empty.
+    /// Maintenance runs, open and recently ended. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub maintenance: OrdMap<crate::ids::MaintenanceId, Arc<crate::tenant::maintenance::Run>>,
 }
@@ -213,13 +216,14 @@ pub struct State {
 pub struct Cluster {
     pub name: String,
     pub id: String,
-    /// Commands above this version are not proposed.
+    /// The cluster version. A command that needs a higher version is not proposed.
     pub version: u32,
     pub root_ca_pem: String,
     pub issuing_chain_pem: String,
     pub issuing_key: Option<Sealed>,
     pub audit_key: Option<Sealed>,
-    /// When the registry was last restored from a backup. `holders` is complete only from then on.
+    /// When the registry was last restored from a backup. `State::holders` may lack clients that received a password
+    /// before that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders_since: Option<Stamp>,
     /// How many operations may run at once. `None` means the default.
@@ -242,15 +246,16 @@ pub struct Node {
     pub api: String,
     pub peer: String,
     pub joined: Stamp,
-    /// The id under which this node has rejoined. Set while the cluster still needs the old id's vote.
+    /// The new id under which this node has rejoined. It is set while the cluster still needs the node to vote under
+    /// its old id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<NodeId>,
 }
 
-/// The most ended operations that stay in State.
+/// The maximum number of ended operations that stay in State.
 pub const ENDED_MAX: usize = 1_000;
 
-/// What a command touched; events and the audit record follow from it.
+/// Describes what a command changed. The command's events and audit record are derived from this description.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
     /// False if the command was a repeat or changed nothing. It then gets no revision and no audit record.
@@ -294,7 +299,7 @@ impl Change {
         self
     }
 
-    /// The shard of the audit log that records it.
+    /// The shard of the audit log that records this change.
     pub(crate) fn shard(&self) -> String {
         self.tenant.as_ref().map_or("fleet", TenantId::as_str).to_owned()
     }
@@ -311,12 +316,14 @@ impl State {
         self.hash_in_pieces(|| {})
     }
 
-    /// Like [`State::hash`], but calls `between` after each piece.
+    /// Like [`State::hash`], but hashes piece by piece and calls `between` after each piece, so that the caller can
+    /// yield.
     pub fn hash_in_pieces(&self, between: fn()) -> Hash {
         digest::of_large(self, between)
     }
 
-    /// Like [`State::hash`], but without the parts that even a refused entry changes: the clock and the saved results.
+    /// Like [`State::hash`], but without the clock and the saved results of requests. Those two change even when a
+    /// command is refused.
     pub fn content_hash(&self) -> Hash {
         let content = State { clock: Stamp::default(), requests: Default::default(), ..self.clone() };
         content.hash()
@@ -347,7 +354,7 @@ impl State {
         self.groups.values().find(|g| g.members.iter().any(|m| &m.name == agent))
     }
 
-    /// A group's replication state. A group that has never had a standby gets that of a single member.
+    /// A group's replication state. For a group that has never had a standby, this returns a single-member state.
     pub fn replication_of(&self, group: &Group) -> Cow<'_, Replication> {
         match self.replication.get(&group.name) {
             Some(replication) => Cow::Borrowed(replication),
@@ -355,19 +362,19 @@ impl State {
         }
     }
 
-    /// False from the start of an election until its winner admits clients.
+    /// Whether a group has a primary. This is false from the start of an election until the winner admits clients.
     pub fn has_primary(&self, group: &Name) -> bool {
         self.replication.get(group).is_none_or(Replication::has_primary)
     }
 
-    /// Whether a group has a primary that is not about to be replaced, or an external server that its agent can use.
-    /// Otherwise its steps wait, and their failures do not count.
+    /// Whether a group has a primary that is not about to be replaced. An external group is steady if its agent can
+    /// use the server. While a group is not steady, the steps of operations on it wait, and failed steps do not count.
     pub fn is_steady(&self, group: &Name) -> bool {
         let replication = self.replication.get(group);
         replication.is_none_or(|r| r.phase == Phase::Steady) && !self.is_server_unusable(group)
     }
 
-    /// Whether this agent is its group's primary now. Only its steps and checks count.
+    /// Whether this agent is its group's primary now. Only the primary's reports of steps and checks count.
     pub fn is_primary(&self, group: &Group, agent: &Name) -> bool {
         group.primary == *agent && self.has_primary(&group.name)
     }
@@ -377,15 +384,15 @@ impl State {
         self.placed.get(group).map_or(0, OrdSet::len)
     }
 
-    /// Whether a group is dedicated to one tenant. Placement asks this of every group, so it must be fast. It reads a
-    /// tenant only if the group has exactly one.
+    /// Whether a group is dedicated to one tenant. Placement calls this for every group, so it must be fast. It looks
+    /// up a tenant only if the group has exactly one tenant.
     pub fn has_dedicated(&self, group: &Name) -> bool {
         let only = self.placed.get(group).filter(|held| held.len() == 1);
         only.and_then(|held| self.tenants.get(held.get_min()?))
             .is_some_and(|tenant| tenant.class == Class::Dedicated)
     }
 
-    /// The operation that holds a tenant.
+    /// The operation that has locked a tenant, if any.
     pub fn holder(&self, tenant: &TenantId) -> Option<&Operation> {
         let held = self.tenants.get(tenant)?.operation.as_ref()?;
         self.operations.get(held).map(Arc::as_ref)
@@ -491,7 +498,8 @@ impl State {
         .map(drop)
     }
 
-    /// Records that a tenant's database was swapped or moved: it is on this group, under the next placement number.
+    /// Records that a tenant's database was swapped or moved. Places the tenant on `group` and increments its
+    /// placement number.
     pub(crate) fn set_placement(&mut self, id: &TenantId, at: Stamp, group: &Name) -> Result<(), Refusal> {
         let before = self.tenant(id)?.placement.group.clone();
         crate::stream::cdc::database_replaced(self, id, before != *group);
@@ -524,7 +532,7 @@ impl State {
         .map(drop)
     }
 
-    /// Releases a tenant from the operation that held it.
+    /// Releases an operation's lock on a tenant.
     pub(crate) fn free_tenant(&mut self, id: &TenantId, at: Stamp) {
         // The operation may have removed the tenant.
         let _ = self.edit_tenant(id, at, |tenant| {

@@ -41,7 +41,7 @@ pub(crate) fn tenants<'de, D: Deserializer<'de>>(from: D) -> Result<OrdMap<Tenan
     Ok(fill(tenants))
 }
 
-/// Reads a map as the pairs that it lists.
+/// Reads a map as a list of key-value pairs.
 pub(crate) fn pairs<'de, D, K, V>(from: D) -> Result<Vec<(K, V)>, D::Error>
 where
     D: Deserializer<'de>,
@@ -89,7 +89,7 @@ where
     }
 }
 
-/// Names of regions, groups and channels that were read before.
+/// The names of regions, groups and channels read so far. Tenants that use the same name share one allocation.
 #[derive(Default)]
 pub(crate) struct NameInterner(BTreeSet<Name>);
 

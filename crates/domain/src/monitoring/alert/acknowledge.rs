@@ -1,4 +1,4 @@
-//! Operators' commands on alerts: acknowledge one, or raise a test alert.
+//! The commands with which an operator acknowledges an alert or raises a test alert.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,7 @@ pub fn acknowledge(state: &mut State, at: Stamp, by: &str, order: Acknowledge) -
     let known = state.alerts.get(&order.alert);
     let mut alert = known.ok_or_else(|| Refusal::AlertNotFound(order.alert.to_string()))?.clone();
     if !alert.is_open() {
+        // This refusal means that the alert is resolved and needs no acknowledgement.
         return Err(Refusal::WrongState {
             tenant: alert.subject,
             state: format!("not in alert {} any more", alert.id),
@@ -69,6 +70,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
     check(&order.note)?;
     let id = id(Kind::Test, TEST_SUBJECT);
     if state.alerts.get(&id).is_some_and(super::Alert::is_open) {
+        // This refusal means that the previous test alert is still open. It resolves within a minute.
         return Err(Refusal::AlreadyExists(format!("the test {id}, which is over within a minute,")));
     }
     raise(

@@ -1,11 +1,12 @@
-//! The kinds of alert. Each has one severity, and a documentation page of the same name that links to its runbook.
+//! The kinds of alert. Each kind has one severity. It also has a documentation page, which is named after the kind and
+//! links to the runbook.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 use crate::tenant::isolation::Severity;
 
-/// What is wrong.
+/// The kind of problem that an alert reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// An agent sends no heartbeats.
@@ -22,7 +23,7 @@ pub enum Kind {
     IsolationAuditStale,
     /// PostgreSQL is about to refuse writes to prevent transaction id wraparound.
     TransactionIdsEnding,
-    /// Freezing does not keep up with the use of transaction ids.
+    /// Vacuum does not freeze old rows as fast as transaction ids are used.
     TransactionIdsAging,
     /// Operations are stuck, and need an operator.
     OperationStuck,
@@ -30,9 +31,9 @@ pub enum Kind {
     CredentialOverdue,
     /// An operator is testing alert delivery.
     Test,
-    /// An election has not ended.
+    /// A group has no primary, because its election has not ended.
     GroupWithoutPrimary,
-    /// The loss of the primary would not lead to an automatic failover.
+    /// A group could not fail over automatically if it lost its primary.
     NoSafeStandby,
     /// A standby's agent or PostgreSQL does not answer.
     StandbyDown,
@@ -44,7 +45,8 @@ pub enum Kind {
     RestoreDrillFailed,
     /// A rollout was paused by failures, or makes no progress.
     RolloutStuck,
-    /// A disk of a member or a folder store is low on space, or will be full within a day.
+    /// A disk is low on space, or will be full within a day. The disk belongs to a member, or holds a backup store's
+    /// folder.
     DiskSpaceLow,
     /// A disk has almost no space left, or will be full within two hours.
     DiskAlmostFull,
@@ -66,15 +68,15 @@ pub enum Kind {
     WalArchiveStalled,
     /// A WAL archive has a gap.
     WalSegmentMissing,
-    /// Audit records have not been signed for two intervals.
+    /// Audit records have not been signed for two checkpoint intervals.
     AuditCheckpointOverdue,
     /// A group's members have different versions of ICU or libc.
     CollationVersionsDiffer,
-    /// A group that must be encrypted at rest has a member that is neither encrypted nor attested.
+    /// A group must be encrypted at rest, but one member's encryption was neither detected nor attested.
     EncryptionMissing,
     /// A restore, an undelete or a recovery failed.
     RestoreFailed,
-    /// PostgreSQL's logging was changed on a member, or a change was not logged.
+    /// PostgreSQL's logging settings were changed on a member, or a change to a database was not logged.
     AuditLoggingChanged,
     /// Some of a member's audit records were lost.
     AuditLogGap,
@@ -88,13 +90,13 @@ pub enum Kind {
     BackupCopyBehind,
     /// PostgreSQL's programs were replaced, but the server has not been restarted.
     RestartPending,
-    /// A change of keys does not complete, or a scheduled one does not begin.
+    /// A key change does not complete, or a scheduled key rotation does not begin.
     KeyChangeStalled,
     /// A webhook keeps failing, or has missed events.
     WebhookFailing,
     /// Databases on a member have damaged pages, tables or indexes.
     DataDamaged,
-    /// Databases on a member have not been checked for damage for two intervals.
+    /// Databases on a member have had no integrity check for twice the scheduled interval.
     IntegrityCheckOverdue,
     /// A running node cannot decrypt the key ring with its key provider.
     KeyProviderFailing,
@@ -102,11 +104,11 @@ pub enum Kind {
     AuditStoreDamaged,
     /// The scheduled verification cannot read an audit store, or does not finish.
     AuditStoreNotVerified,
-    /// The acting agent of an external group cannot use its server.
+    /// The agent that is in charge of an external group cannot use the group's server.
     ExternalServerUnusable,
-    /// A spare agent of an external group could not take over.
+    /// A spare agent of an external group would be unable to take over if it were needed.
     SpareAgentDown,
-    /// Online moves do not catch up, or cannot switch.
+    /// Online moves do not catch up with their source, or cannot switch to their target.
     MoveStalled,
     /// A person has opened psql as superuser on a member.
     EmergencyAccess,
@@ -168,7 +170,7 @@ impl Kind {
         Kind::Test,
     ];
 
-    /// Its name in the API, in the CLI and in runbooks.
+    /// The kind's name in the API, in the CLI and in runbooks.
     pub fn name(self) -> &'static str {
         match self {
             Kind::AgentSilent => "AgentSilent",
@@ -225,7 +227,7 @@ impl Kind {
         }
     }
 
-    /// The cluster version from which it may be raised.
+    /// The lowest cluster version at which an alert of this kind may be raised.
     pub(crate) fn since(self) -> u32 {
         match self {
             Kind::AgentSilent
@@ -282,7 +284,7 @@ impl Kind {
         }
     }
 
-    /// How bad it is.
+    /// The severity of alerts of this kind.
     pub fn severity(self) -> Severity {
         match self {
             Kind::AgentSilent

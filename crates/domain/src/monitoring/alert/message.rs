@@ -10,7 +10,7 @@ use crate::tenant::isolation::Rule;
 use crate::tenant::readiness::Cause;
 use crate::values::{Name, Slug};
 
-/// Separates the count from the first item in the detail of an alert that covers several.
+/// If an alert covers several items, its detail consists of their count, this separator, and the first item.
 pub(crate) const FIRST: &str = ", the first: ";
 /// The subject of `AuditLogGap` when checkpoints are missing from a store.
 pub const STORED_CHECKPOINTS: &str = "audit-checkpoints";
@@ -20,11 +20,12 @@ const OTHERS_MAX: usize = 3;
 /// The tenant and the group that an alert is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// The first one, if the alert covers several.
+    /// The alert's tenant, or its first tenant if it covers several.
     pub tenant: Option<TenantId>,
-    /// `None` once the registry has forgotten a deleted tenant. Messages then use the id.
+    /// The slug of `tenant`. It is `None` once the registry has forgotten a deleted tenant, and messages then use the
+    /// id.
     pub slug: Option<Slug>,
-    /// The subject if that is a group, or the subject's group if it is a member.
+    /// The group that the alert is about. If the alert is about a member, this is the member's group.
     pub group: Option<Name>,
     /// Every tenant that the alert lists, without duplicates, beginning with `tenant`.
     pub all: Vec<NamedTenant>,
@@ -49,7 +50,8 @@ impl Names {
         self.all.sort_by_key(|one| one.id != *tenant);
     }
 
-    /// Such as ", including bach-mai, viet-duc". Empty if only the first tenant is known.
+    /// Lists the tenants after the first, as in ", including tenants bach-mai, viet-duc". Empty if only the first
+    /// tenant is known.
     fn others(&self) -> String {
         let others = self.all.iter().filter(|one| Some(&one.id) != self.tenant.as_ref());
         let names: Vec<&str> = others
@@ -64,7 +66,8 @@ impl Names {
     }
 }
 
-/// What an alert's subject names. A group, a member and a channel may have the same name.
+/// The type of an alert's subject. The name alone is ambiguous, because a group, a member and a channel may have the
+/// same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     Member,
@@ -77,7 +80,7 @@ pub enum Subject {
 }
 
 impl Alert {
-    /// What the subject names.
+    /// The type of this alert's subject.
     pub fn subject_type(&self) -> Subject {
         match self.kind {
             Kind::DiskSpaceLow | Kind::DiskAlmostFull if self.subject.starts_with("store/") => Subject::Store,
@@ -135,7 +138,7 @@ impl Alert {
         }
     }
 
-    /// Looks up its tenant and its group.
+    /// Looks up the alert's tenants and group.
     pub fn names(&self, state: &State) -> Names {
         let tenant = match self.kind {
             Kind::IsolationFindingCritical | Kind::IsolationFindingWarning => {
@@ -167,7 +170,8 @@ impl Alert {
         }
     }
 
-    /// Whether it affects only the tenants in `names`. Otherwise it may affect every tenant of its group or channel.
+    /// Whether the alert affects only the tenants in `names`. If not, it may affect every tenant of its group or
+    /// channel.
     pub fn lists_all_tenants(&self, names: &Names) -> bool {
         match self.count {
             // Wraparound in one database stops the whole server.
@@ -213,7 +217,8 @@ impl Alert {
         }
     }
 
-    /// `None` if the sentence needs a tenant, and the detail names none.
+    /// The two parts of the message: the problem and its cause. Returns `None` if the message must name a tenant but
+    /// the alert's detail has no tenant.
     #[rustfmt::skip]
     fn problem_and_cause(&self, names: &Names) -> Option<(String, &str)> {
         let (place, Item { object, rest, .. }) = (self.place(names), self.item());
@@ -356,7 +361,8 @@ fn explain(label: &str) -> &str {
     found.map_or(label, |(_, explanation)| explanation)
 }
 
-/// One line with a capital letter and a full stop. An agent's error may have several lines.
+/// Formats text as one line that starts with a capital letter and ends with a full stop. The text may contain an
+/// agent's error, which can have several lines.
 fn sentence(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     let mut line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");

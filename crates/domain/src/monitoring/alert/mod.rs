@@ -22,7 +22,7 @@ pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, repor
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
 
-/// One problem of one subject that operators should know about.
+/// A problem that operators should know about. Each alert has one kind and one subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Alert {
@@ -39,7 +39,8 @@ pub struct Alert {
     pub acknowledged: Option<AlertAcknowledgement>,
     /// How often it was raised.
     pub times: u32,
-    /// The revision at which it was last raised, resolved or became worse. Each such change is sent to the webhook.
+    /// The last revision at which the alert was raised, was resolved or became worse. Each such change is sent to the
+    /// webhook.
     pub turned: Revision,
     pub modified: Revision,
     /// See [`RaisedAlert::tenants`].
@@ -49,7 +50,7 @@ pub struct Alert {
 
 /// The most alerts that may be open at once. The leader reports the most severe first.
 pub const OPEN_MAX: usize = 2_000;
-/// The most resolved alerts that stay in State. The audit log keeps all of them.
+/// The maximum number of resolved alerts that stay in State. The audit log keeps all resolved alerts.
 pub const RESOLVED_MAX: usize = 500;
 /// The most tenants that one alert lists.
 pub const TENANTS_MAX: usize = 50;

@@ -8,7 +8,7 @@ use crate::machine::audit_summary;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// Something that is wrong now.
+/// A current problem, for which the leader raises or updates an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaisedAlert {
@@ -17,9 +17,9 @@ pub struct RaisedAlert {
     /// How many occurrences it covers, such as affected tenants.
     pub count: u32,
     pub detail: String,
-    /// The tenant of each occurrence if there are several, the most severe first. The list is shorter than `count` if
-    /// some occurrences concern a whole server or if there are more than [`TENANTS_MAX`]. It is empty before cluster
-    /// version 11.
+    /// If there are several occurrences, this lists the tenant of each, with the most severe occurrence first. The
+    /// list is shorter than `count` if some occurrences concern a whole server, or if there are more than
+    /// [`TENANTS_MAX`] occurrences. The list is empty before cluster version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
 }
@@ -70,6 +70,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
     for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
         if got > 2 * OPEN_MAX {
             let max = 2 * OPEN_MAX;
+            // `got` is the number of alerts that the report would resolve, or the most that could be open after it.
             return Err(Refusal::field(field, format!("makes {got}; at most {max} are allowed")));
         }
     }
@@ -141,7 +142,8 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
     true
 }
 
-/// Removes the oldest resolved alerts beyond the limit, except those whose resolution the webhook has yet to receive.
+/// Removes the oldest resolved alerts that exceed `RESOLVED_MAX`. An alert is kept while its resolution still has to
+/// be sent to the webhook.
 fn forget_oldest(state: &mut State) {
     let delivered_through = state.alerts_told;
     let may_leave =

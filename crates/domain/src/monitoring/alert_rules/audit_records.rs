@@ -9,9 +9,10 @@ use crate::ids::Stamp;
 use crate::machine::state::State;
 use crate::monitoring::alert::Kind;
 
-/// Records that wait longer than this raise an alert.
+/// An alert is raised if audit records have waited this long to be stored.
 const STALLED_MS: u64 = 30_000;
-/// How long a break in a chain keeps its alert open. Agents report their own problems for the same time.
+/// How long the alert stays open after a break in a member's chain of audit records. An agent keeps reporting a
+/// problem that it found itself for equally long.
 const BREAK_MS: u64 = 3_600_000;
 
 /// Adds the alerts about auditing to an evaluation. If a member has no recent report, its alerts stay as they are.

@@ -1,5 +1,5 @@
-//! The alerts about backups, drills, restores, WAL archives and copies of stores, and their effect on a tenant's
-//! health.
+//! The alerts about backups, restore drills, restores, WAL archives and copies of stores. This module also grades the
+//! backup part of a tenant's health.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use crate::monitoring::health::Grade;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The alert about a deleted tenant's failed restore ends after this long. A successful drill would normally end it,
-/// but a deleted tenant cannot be drilled.
+/// If the restore of a deleted tenant failed, the alert resolves after this long. A successful restore drill would
+/// normally resolve the alert, but drills do not run for deleted tenants.
 const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 
 /// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.
@@ -156,11 +156,11 @@ pub(crate) fn of_wal_archives(state: &State, now: Stamp) -> Vec<(Kind, &Name, St
     found
 }
 
-/// Each store whose copy is behind or fails, with the detail of its alert.
+/// The alerts about store copies that lag or fail, each with its store and detail.
 pub(crate) fn of_store_copies(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, String)> {
     state.backup_stores.values().filter_map(move |store| {
         let lag = store::copy::lag(state, store, now)?;
-        // The detail stays the same while the lag grows, so that it is written to the log once.
+        // The detail leaves out the exact lag, because each change of a detail is written to the Raft log.
         let late = || format!("it is more than {} min behind", LAG_MAX_MS / 60_000);
         let detail = lag.error.or((lag.behind_ms > LAG_MAX_MS).then(late))?;
         Some((Kind::BackupCopyBehind, &store.name, detail))

@@ -8,10 +8,10 @@ use crate::monitoring::alert::Kind;
 use crate::schema::migration::rollout::{self, Status};
 use crate::values::Name;
 
-/// A running rollout that starts and finishes nothing for this long is stuck.
+/// A running rollout is stuck if no migration has started or finished for this long.
 const STUCK_MS: u64 = 3_600_000;
 
-/// The alerts that are due, by kind and channel, with one line for each cause.
+/// The alerts that should be open, by kind and channel, with one line for each cause.
 pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec<String>> {
     let mut alerts: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for rollout in rollout::all(state) {

@@ -35,15 +35,16 @@ use crate::values::Name;
 const SILENT_MS: u64 = 60_000;
 /// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
-/// A provider's failover usually ends within this time.
+/// The grace period for an unusable external server. A failover by the server's provider usually ends within this time.
 const PROVIDER_FAILOVER_MS: u64 = 60_000;
 /// How long a newly started agent has to finish its first round of isolation checks.
 const FIRST_ROUND_MS: u64 = 120_000;
 /// The grace period for a region without a store. A setup script adds the store just after the first host has joined.
 const FIRST_STORE_MS: u64 = 15_000;
-/// Transaction id ages are reported in steps of this size, because they change constantly.
+/// Transaction id ages are rounded down to a multiple of this number. The exact age changes constantly, and each new
+/// detail is written to the Raft log.
 const XID_STEP: u64 = 50_000_000;
-/// How long a tenant may be not ready before an alert is raised.
+/// An alert is raised once a tenant has been in the "not ready" state for this long.
 const NOT_READY_MS: u64 = 60_000;
 /// The grace period for a pending restart. An automatic restart after an update normally takes less.
 const RESTART_MS: u64 = 30_000;
@@ -51,8 +52,8 @@ const KEY_CHANGE_MS: u64 = 3_600_000;
 /// The grace period for a failing key provider.
 /// A node checks a failing provider again every ten seconds, and an election in Vault takes less than this period.
 const KEY_PROVIDER_MS: u64 = 30_000;
-/// The grace period for a checkpoint.
-/// After an idle period, the first change makes a checkpoint overdue at once, but one is normally signed in seconds.
+/// The grace period for an overdue audit checkpoint. An idle fleet writes no checkpoints, so the first change after a
+/// long idle period makes a checkpoint overdue at once. The leader normally signs that checkpoint within seconds.
 const CHECKPOINT_MS: u64 = 60_000;
 /// The grace period for a stream, which pauses briefly for a switchover or while its sink restarts.
 const STREAM_MS: u64 = 60_000;
@@ -69,7 +70,7 @@ const RETOLD_MS: u64 = 60_000;
 /// The most alerts in one report. The rest go into the next report.
 const REPORT_MAX: usize = 200;
 
-/// What the leader knows that is not in State.
+/// The inputs to the alert rules that the leader keeps in memory, outside State.
 #[derive(Clone, Copy, Debug)]
 pub struct AlertInputs<'a> {
     pub liveness: &'a AgentLiveness,
@@ -82,7 +83,8 @@ pub struct AlertInputs<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlertEvaluation {
     pub wrong: BTreeMap<AlertId, RaisedAlert>,
-    /// Alerts whose condition cannot be determined, or that a more severe alert explains.
+    /// The alerts that stay as they are. Either their condition cannot be determined, or a more severe alert already
+    /// explains it.
     pub unknown: BTreeSet<AlertId>,
 }
 
@@ -162,7 +164,8 @@ impl AlertEvaluation {
         self.say_all(kind, subject, &[detail]);
     }
 
-    /// Raises one alert for all of `details`. The caller puts the most severe first, since only that detail is kept.
+    /// Raises one alert for all of `details`. Only the first detail is kept, so the caller puts the most severe detail
+    /// first.
     pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
         let tenants = details.iter().filter_map(|detail| alert::tenant_of(detail));
         self.say_of_tenants(kind, subject, details, tenants);
@@ -197,7 +200,8 @@ impl AlertEvaluation {
     }
 }
 
-/// Evaluates agents and their PostgreSQL. Returns the groups whose outage explains their tenants' problems.
+/// Evaluates agents and their PostgreSQL servers. Returns the groups whose primary is silent or down. That outage
+/// already explains why their tenants are not ready.
 fn instances<'a>(
     evaluation: &mut AlertEvaluation,
     state: &'a State,
@@ -255,7 +259,8 @@ fn instances<'a>(
     explained
 }
 
-/// Evaluates a spare agent. If the acting agent cannot use the server either, only the group gets an alert.
+/// Evaluates a spare agent of an external group. If neither the spare nor the agent in charge can use the server, only
+/// the group gets an alert.
 fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;
     let (agent, name) = (spare.name.as_str(), &group.name);
@@ -276,7 +281,8 @@ fn problem(member: &Member) -> &str {
     reported.filter(|problem| !problem.is_empty()).unwrap_or("the server does not answer")
 }
 
-/// Evaluates groups with standbys. Returns those without a primary, which explains why their tenants are not ready.
+/// Evaluates groups with standbys. Returns the groups that have no primary. The missing primary already explains why
+/// their tenants are not ready.
 fn replication<'a>(
     evaluation: &mut AlertEvaluation,
     state: &'a State,
@@ -308,7 +314,7 @@ fn replication<'a>(
     without_primary
 }
 
-/// Whether an agent is revoked and its group has no databases. Its silence then raises no alert.
+/// Whether an agent is revoked and its group has no databases. Such an agent raises no alert when its heartbeats stop.
 fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
     let id = principal::agent_principal(state, agent);
     let is_revoked = state.principals.get(&id).is_some_and(|principal| principal.revoked);

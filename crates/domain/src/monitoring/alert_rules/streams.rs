@@ -1,4 +1,4 @@
-//! The alerts about change streams that are down or lag.
+//! The alerts about change streams that are down or lagging.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::values::Name;
 const LAG_SECONDS: u64 = 300;
 const LAG_BYTES: u64 = 512 << 20;
 
-/// Adds the alerts about streams to an evaluation: one of each kind for a group.
+/// Adds the alerts about streams to an evaluation. A group gets at most one alert of each kind.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     let mut details: BTreeMap<(Kind, &Name), Vec<(bool, String)>> = BTreeMap::new();
     for view in views(state, None) {
@@ -25,7 +25,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
             all.push((status.is_waiting(), detail));
         };
         if view.is_down(&status) {
-            // Leave out what the stream waits for. That changes often, and each new text is written to the Raft log.
+            // Do not name the blocker. It changes often, and each new detail is written to the Raft log.
             let what = match status.is_waiting() {
                 true => "waiting; `reeve cdc status` names the blocker",
                 false => status.phase.as_str(),

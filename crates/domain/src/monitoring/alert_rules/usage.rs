@@ -1,6 +1,7 @@
 //! The alerts about disks, quotas, connections and long transactions.
 //!
-//! Details hold no exact figures, since each change of a detail is written to the log.
+//! An alert's detail has no exact figures. They change constantly, and each change of a detail is written to the Raft
+//! log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ const LONG_TRANSACTION_S: u64 = 30 * 60;
 
 /// Adds these alerts to an evaluation. If a member has no recent report, its alerts stay as they are.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
-    // Many members may measure the same store, which still gets only one alert.
+    // Many members may measure the disk of the same store. Collect their measurements, so that the store gets only
+    // one alert.
     let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
     for group in state.groups.values() {
         for member in group.members.iter().filter(|m| m.facts.steps.contains(CAPABILITY)) {
@@ -119,7 +121,8 @@ fn quotas(evaluation: &mut AlertEvaluation, state: &State, group: &Group, report
     raise(evaluation, Kind::QuotaReached, subject, &reached);
 }
 
-/// The databases in a report whose tenants are placed on this group. This excludes the copy on a move's target.
+/// The reported databases of the tenants that are placed on this group. A database that a move is still copying to
+/// this group is left out.
 fn hosted<'a>(
     state: &'a State,
     group: &'a Group,

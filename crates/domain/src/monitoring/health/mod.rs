@@ -22,9 +22,9 @@ use crate::tenant::{Status, Tenant, credential, isolation, resolve};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grade {
     Good,
-    /// It was not checked recently, or cannot be checked.
+    /// The condition was not checked recently, or cannot be checked.
     Unknown,
-    /// An operator should look into it.
+    /// An operator should investigate.
     Warning,
     /// The tenant is not served, or is not safe.
     Bad,
@@ -42,17 +42,20 @@ pub struct Condition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseMeasurements {
-    /// When it was measured.
+    /// When the database was measured.
     pub at: Stamp,
     /// When the last login probe ran. `None`: not yet.
     pub tried: Option<Stamp>,
-    /// When the last isolation check of this database ran, if its result is known. `None`: not yet, or not reported.
+    /// When the last isolation check of this database ran. `None` if no check has run yet, or if its result was not
+    /// reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audited: Option<Stamp>,
-    /// When the primary's last integrity check of it began. `None`: never, or that check is overdue or has failed.
+    /// When the last integrity check of this database began on the primary. `None` if the database was never checked,
+    /// or if its check is overdue or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity_checked: Option<Stamp>,
-    /// Its size for the quota. Set only if the tenant has or had a quota, and only from cluster version 11 on.
+    /// The size that is compared with the tenant's quota. Set only if the tenant has or had a quota, and only from
+    /// cluster version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
     /// How long the login probe took.
@@ -80,12 +83,12 @@ pub struct AgeLimits {
 
 /// How long a measurement counts as recent.
 pub(crate) const MEASURED_MS: u64 = 60_000;
-/// The transaction id age at which rows should have been frozen.
+/// The transaction id age that causes a warning. Vacuum should freeze rows before they reach this age.
 pub(crate) const XID_WARNING: u64 = 300_000_000;
 /// The transaction id age at which wraparound is so near that an operator must act.
 pub(crate) const XID_BAD: u64 = 1_500_000_000;
 const TRANSACTION_WARNING_S: u64 = 3_600;
-/// The number of dead rows that causes a warning, if they also exceed half of the live rows.
+/// A database gets a warning if it has at least this many dead rows, and more than half as many dead rows as live rows.
 const DEAD_WARNING: u64 = 100_000;
 
 /// The worst grade among the conditions.
@@ -120,7 +123,8 @@ pub fn conditions(
     ]
 }
 
-/// A tenant's statistics, unless they are old or the agent that measured them has fallen silent.
+/// A tenant's statistics. Returns `None` if they are old, or if the agent that measured them has stopped sending
+/// heartbeats.
 pub fn recent<'a>(
     state: &State,
     tenant: &Tenant,

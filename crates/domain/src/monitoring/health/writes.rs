@@ -1,4 +1,4 @@
-//! Finds what keeps a tenant from writing although clients are sent to its server.
+//! Finds the problems that block a tenant's writes even though its clients are routed to a server.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,13 +12,13 @@ use crate::monitoring::alert::{self, Alert, Kind};
 use crate::tenant::{Tenant, limits};
 use crate::values::Name;
 
-/// What a primary last reported for a tenant's quota.
+/// A primary's last report on how much of its quota a tenant uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Growth {
     pub at: Stamp,
     pub size_bytes: Option<u64>,
-    /// PostgreSQL refuses its inserts and updates.
+    /// PostgreSQL refuses the tenant's inserts and updates.
     pub is_blocked: bool,
 }
 
@@ -39,7 +39,8 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)
             let why = format!("commits wait, because too many standbys of group {name} are down");
             return Some((Grade::Bad, why));
         }
-        // A silent standby causes only a warning: its PostgreSQL may still confirm commits without its agent.
+        // A standby whose agent sends no heartbeats causes only a warning. Its PostgreSQL may still be running and
+        // confirming commits.
         if quorum.is_blocked_by(|member| is_down(member) || state.is_silent(member)) {
             let why = format!(
                 "commits may be waiting, because too many standbys of group {name} are silent or down"
@@ -59,8 +60,8 @@ fn has_frozen(operation: &Operation) -> bool {
     has_begun && state_of(Goal::SwitchGroup) != Some(StepState::Done)
 }
 
-/// Warns of transaction ID wraparound in another database on the tenant's server. The oldest database stops writes on
-/// the whole server, so checking the tenant's own database is not enough.
+/// Warns if another database on the tenant's server is close to transaction ID wraparound. PostgreSQL stops writes on
+/// the whole server when any one database gets too close, so checking the tenant's own database is not enough.
 pub(crate) fn wraparound(state: &State, tenant: &Tenant) -> Option<String> {
     let group = &tenant.placement.group;
     let alert = open_alert(state, Kind::TransactionIdsEnding, group)?;

@@ -1,4 +1,5 @@
-//! Finds the rollouts, failovers, restores and moves that a chart marks, and the groups that a tenant has been on.
+//! Finds the events that are marked on a load chart: rollouts, failovers, restores and moves. Also finds the groups
+//! that a tenant has been on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,10 +80,10 @@ enum Change<'a> {
     Migrated(u32),
     Restored,
     RestoreUndone,
-    /// It was restored on another group, because the named group was lost.
+    /// The database was restored on another group, because the named group was lost.
     Recovered(&'a Name),
-    /// The database on this group was replaced. The cause was a move if the tenant ended up on another group, and
-    /// otherwise a restore or its undo.
+    /// The database on the named group was replaced. If the tenant ended up on another group, the cause was a move.
+    /// Otherwise the cause was a restore, or the undo of a restore.
     Left(&'a Name),
 }
 
@@ -93,7 +94,7 @@ struct Event<'a> {
     change: Change<'a>,
 }
 
-/// A mark, and the tenant's group before and after it.
+/// A mark, and the tenant's group before and after the marked event.
 struct Placed<'a> {
     mark: Mark,
     from: &'a Name,
@@ -186,7 +187,7 @@ fn place<'a>(slug: &str, mut group: &'a Name, mut events: Vec<Event<'a>>) -> Vec
 
 /// The changes of a group's primary between two times.
 fn promotions(state: &State, group: &Name, since: Stamp, until: Stamp) -> Vec<Mark> {
-    // The history of an external group lists handovers between agents, which do not change its server.
+    // Skip an external group. Its history lists handovers between agents, and a handover does not change the server.
     let replication = state.replication.get(group).filter(|_| !state.is_external(group));
     let history = replication.into_iter().flat_map(|known| known.history.iter());
     let done = history.filter(|one| one.timeline.is_some() && (since..until).contains(&one.ended));
@@ -205,7 +206,8 @@ fn promotions(state: &State, group: &Name, since: Stamp, until: Stamp) -> Vec<Ma
     .collect()
 }
 
-/// Joins the marks of one kind that follow each other closely, such as those of a rollout to 1,000 tenants.
+/// Joins marks of the same kind that follow each other closely. For example, a rollout to 1,000 tenants becomes one
+/// mark.
 fn join(mut marks: Vec<Mark>) -> Vec<Mark> {
     marks.sort_by_key(|mark| (mark.kind, mark.began));
     let mut joined: Vec<(Mark, u32)> = Vec::new();

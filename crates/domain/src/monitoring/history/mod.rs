@@ -1,6 +1,7 @@
 //! The history of load: one point for each five minutes of the last 24 hours.
 //!
-//! Each agent adds its samples to points. The registry merges the members' points when a caller asks for them.
+//! Each agent aggregates its own samples into such points. When a caller asks for the history, the registry merges the
+//! points of all members.
 
 pub mod marks;
 
@@ -15,9 +16,9 @@ use crate::ids::Stamp;
 /// The capability that an agent reports if it keeps a history.
 pub const CAPABILITY: &str = "load_history";
 pub const INTERVAL_MS: u64 = 300_000;
-/// 24 hours.
+/// The number of intervals in 24 hours.
 pub const INTERVALS: u64 = 288;
-/// The time that one sample stands for.
+/// The length of time that one sample covers.
 const SAMPLE_MS: u64 = 5_000;
 
 /// The number of the interval that holds this time, counted from the Unix epoch.
@@ -37,21 +38,22 @@ pub fn clock(at: Stamp) -> String {
     format!("{:02}:{:02}", minutes / 60 % 24, minutes % 60)
 }
 
-/// One figure during an interval.
+/// The mean and the peak of one metric during an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
     pub mean: f32,
     pub peak: f32,
 }
 
-/// The samples of one interval. Agents store its fields by position, so any change needs a new file format.
+/// A summary of the samples of one interval. Agents store this struct's fields by position, so any change to the
+/// fields needs a new file format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     /// The time of the first sample.
     pub first: Stamp,
     /// The time of the last sample.
     pub last: Stamp,
-    /// The number of samples. Only the agent that took them knows it.
+    /// The number of samples. It is set only on the agent that took the samples.
     pub samples: u16,
     /// Whether a primary took any of the samples.
     pub has_primary: bool,
@@ -70,7 +72,8 @@ impl Point {
         interval_of(self.first)
     }
 
-    /// Adds a sample that was taken in this point's interval. A default point has none yet.
+    /// Adds a sample that was taken in this point's interval. A default point has no interval until its first sample
+    /// is added.
     pub fn add(&mut self, at: Stamp, load: &Load, is_primary: bool, lag_seconds: Option<f32>) {
         self.first = if self.samples == 0 { at } else { self.first.min(at) };
         self.last = self.last.max(at);
@@ -94,7 +97,7 @@ impl Point {
     }
 }
 
-/// Merges the points of several members into one for each interval of the window, oldest first.
+/// Merges the points of several members. Returns at most one point for each interval of the window, oldest first.
 pub fn merge(points: impl IntoIterator<Item = Point>, window: &Range<Stamp>) -> Vec<Point> {
     let mut intervals: BTreeMap<u64, Vec<Point>> = BTreeMap::new();
     for point in points.into_iter().filter(|point| window.contains(&point.first)) {
@@ -115,7 +118,8 @@ fn together(points: &[Point]) -> Option<Point> {
         ..Point::default()
     };
     let figure = |of: fn(&Point) -> Figure| {
-        // Weight each member by the time that it sampled, so that load which moved between members counts once.
+        // Weight each member's mean by how long the member took samples. Load that moved from one member to another
+        // during the interval then counts only once.
         let total: f32 = points.iter().map(|point| of(point).mean * point.length_ms()).sum();
         let mean = total / span.length_ms();
         // Take the highest peak, not the sum: the members' peaks may be minutes apart.
@@ -154,7 +158,7 @@ impl Metric {
         Metric::Lag,
     ];
 
-    /// `None`: it was not measured in this interval.
+    /// This metric's figure in a point. `None` if the metric was not measured in the point's interval.
     pub fn of(self, point: &Point) -> Option<Figure> {
         let only = |peak: f32| Figure { mean: peak, peak };
         match self {
@@ -209,7 +213,7 @@ mod tests {
 
     const START: u64 = 6_000_000 * INTERVAL_MS;
 
-    /// A sample every five seconds, each with this many connections.
+    /// Builds a point from one sample every five seconds. Each sample has `connections` connections.
     fn sampled(seconds: Range<u64>, connections: u32, is_primary: bool) -> Point {
         let load =
             Load { connections, size_bytes: Some(if is_primary { 100 } else { 200 }), ..Load::default() };

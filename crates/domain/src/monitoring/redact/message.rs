@@ -2,12 +2,12 @@
 
 use super::{Allowlist, Place, is_in_word, is_printable};
 
-/// Stands for what was left out.
+/// The placeholder that replaces redacted text.
 pub const WITHHELD: &str = "[value withheld]";
 const BYTES_MAX: usize = 2_000;
 /// The SQLSTATE class of data exceptions. Their messages have the offending value after a colon.
 const DATA_EXCEPTION: &str = "22";
-/// A number in brackets after one of these is a type's length.
+/// A number that follows one of these prefixes is a type's length, as in `bit(8)`, so it is safe to show.
 const SIZED_TYPES: [&str; 4] = ["varying(", "character(", "bit(", "numeric("];
 
 impl Allowlist {
@@ -55,7 +55,8 @@ impl Allowlist {
         shown
     }
 
-    /// Redacts a message that a function raised. Only a prefix that also starts a string literal in `source` is shown.
+    /// Redacts a message that SQL code raised. `source` is that code. The start of the message is shown only as far as
+    /// it matches the start of a string literal in `source`.
     pub fn raised(text: &str, source: &str) -> String {
         let is_constant = |text: &str| source.contains(&format!("'{}", text.replace('\'', "''")));
         let word_ends = text.match_indices(' ').map(|(at, _)| at + 1).take(64);
@@ -83,7 +84,7 @@ impl Allowlist {
                 word == word.to_ascii_lowercase() && self.allows(word, Place::Code)
                     || self.allows(word, Place::Quoted)
             }
-            // The ends of "don't" and "owner's".
+            // Allow the letter after the apostrophe in words such as "don't" and "owner's".
             false if before.ends_with('\'') && ["s", "t"].contains(&word) => true,
             false => self.allows(word, Place::Wording { begins_sentence }),
         }

@@ -1,6 +1,6 @@
 //! Decides which text of a statement, or of a message from PostgreSQL, may leave the database's host.
 //!
-//! It works as an allowlist. Text that is not known to be safe may be a value from a row, whatever it looks like.
+//! Only text that is known to be safe is allowed. Any other text may be a value from a row, however harmless it looks.
 
 mod message;
 
@@ -19,13 +19,13 @@ fn words(list: &str) -> BTreeSet<&str> {
     list.split_ascii_whitespace().collect()
 }
 
-/// The names that are known not to be row data: those in a catalog, and the words of migration files.
+/// The names that are known not to be row data. They come from PostgreSQL's catalog and from migration files.
 #[derive(Clone, Debug, Default)]
 pub struct Allowlist {
     names: BTreeSet<String>,
 }
 
-/// Where a word was found, which decides what it can be.
+/// The context in which a word was found. Each context allows different words.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     /// In SQL, without quotes. PostgreSQL folds it to lower case.

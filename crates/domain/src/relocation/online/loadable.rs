@@ -1,4 +1,5 @@
-//! What a move's target would refuse to load, so that the source's agent can look for it before the dump.
+//! Lists the kinds of object that a move's target would refuse to load. The source's agent looks for such objects
+//! before it takes the dump.
 
 use crate::cluster::version::RELEASE_0_3;
 use crate::group::external::features::{self, Feature};
@@ -9,7 +10,7 @@ use crate::relocation::move_tenant::Move;
 use crate::schema;
 use crate::values::Name;
 
-/// An agent's list of extensions is truncated at this length, so such a list may be incomplete.
+/// An agent reports at most this many extensions. A list that reaches this length may be incomplete.
 const EXTENSIONS_MAX: usize = 200;
 
 /// What a target cannot load. The default value refuses nothing.
@@ -20,7 +21,8 @@ pub struct Limits {
     pub extensions: Vec<String>,
 }
 
-/// The limits for a move or its plan. A move that accepts differences has none, and skips what cannot be loaded.
+/// The limits for a move, or for the planning of a move. A move that accepts differences has no limits, because it
+/// skips the objects that cannot be loaded.
 pub fn limits(state: &State, operation: &Operation) -> Limits {
     let to = match operation.task.as_deref() {
         Some(Task::Move(task)) if !task.accept_differences => &task.to,
@@ -36,9 +38,9 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
     }
 }
 
-/// Whether an offline move must begin with `plan_move`, which looks for large objects. It must if the source may have
-/// large objects and the target forbids them. Without the check, the load would fail only after writes had been stopped
-/// for the whole dump.
+/// Whether an offline move must begin with `plan_move`, which looks for large objects. This check is needed if the
+/// source may have large objects and the target forbids them. Without the check, the move would block writes for the
+/// whole dump, and only then fail at the load.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
@@ -49,8 +51,8 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
         && members.all(|member| supports(member, Goal::PlanMove))
 }
 
-/// Whether the target forbids this tenant's large objects. A group without `Feature::LargeObjects` does not control
-/// access to them, so it cannot forbid them.
+/// Whether the target forbids this tenant to have large objects. A group without `Feature::LargeObjects` cannot
+/// control access to large objects, so it never forbids them.
 fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
     let is_allowed =
         state.tenant(tenant).is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));

@@ -1,4 +1,5 @@
-//! The state of an online move, which copies a tenant while writes continue, or of an import that follows its source.
+//! The state of an online move, which copies a tenant while writes continue. An import that keeps applying its
+//! source's changes uses the same state.
 //!
 //! ```text
 //! source: plan_move ─(an obstacle)─► the steps of an offline move
@@ -27,7 +28,7 @@ use crate::machine::operation::{Goal, Operation, Task};
 use crate::machine::refusal::Refusal;
 use crate::values::Name;
 
-/// How long a switch waits for open transactions, unless the request says otherwise.
+/// The default time that a switch waits for open transactions.
 pub const TRANSACTION_WAIT_MS: u64 = 2_000;
 
 /// How a tenant is to be moved.
@@ -44,7 +45,7 @@ pub struct Options {
     pub online_only: bool,
 }
 
-/// When the switch may begin, once the copy is current.
+/// When the switch may begin. In every mode, the copy must first have caught up with the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SwitchMode {
     /// Inside the maintenance window, if there is one.
@@ -55,8 +56,8 @@ pub enum SwitchMode {
     Now,
 }
 
-/// The state that an online move has in addition to that of an offline move. A move that has fallen back to offline
-/// keeps this state, so that its plan can still be shown.
+/// The additional state of an online move. A move that has fallen back to offline keeps this state, so that its plan
+/// can still be shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Online {
@@ -66,9 +67,10 @@ pub struct Online {
     pub offline_pause_ms: Option<u64>,
     /// The backup that the copy is loaded from. It lacks the later changes, so a move back must not use it.
     pub first: Option<Take>,
-    /// The SCRAM verifier of the temporary login's password. Empty once the target has it.
+    /// The SCRAM verifier for the password of the move's temporary login. It is cleared once the target has received
+    /// it.
     pub verifier: String,
-    /// The position in the source's WAL that `first` is from.
+    /// The position in the source's WAL at which the backup `first` was taken.
     pub start_lsn: u64,
     pub is_switch_requested: bool,
     pub is_switch_forced: bool,
@@ -90,7 +92,7 @@ pub enum Phase {
     CleaningUp,
 }
 
-/// What an agent reports of a move. It travels with heartbeats and never enters the log.
+/// An agent's progress report for a move. It is sent with heartbeats, and is never written to the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MoveProgress {
@@ -132,7 +134,8 @@ impl Online {
     }
 }
 
-/// The operation's [`Online`] state. A move that has options, a move's plan and an online import have one.
+/// The operation's [`Online`] state. Three kinds of operation have this state: a move that was started with options,
+/// the planning of a move, and an online import.
 pub fn of(operation: &Operation) -> Option<&Online> {
     match operation.task.as_deref()? {
         Task::Move(task) => task.online.as_deref(),
@@ -150,7 +153,7 @@ fn of_mut(operation: &mut Operation) -> Option<&mut Online> {
     }
 }
 
-/// The source and the target of a move, or of its plan.
+/// The source and target groups, if the operation is a move or plans a move.
 pub fn groups(operation: &Operation) -> Option<(&Name, &Name)> {
     match operation.task.as_deref()? {
         Task::Move(task) => Some((&task.from, &task.to)),
@@ -159,7 +162,7 @@ pub fn groups(operation: &Operation) -> Option<(&Name, &Name)> {
     }
 }
 
-/// Whether its open step keeps a copy current, which may go on for days.
+/// Whether the operation's current step is applying the source's changes to the copy. Such a step may run for days.
 pub fn is_following(operation: &Operation) -> bool {
     operation.is_running(Goal::FollowChanges) || operation.is_running(Goal::ReceiveChanges)
 }

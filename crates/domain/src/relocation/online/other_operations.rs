@@ -1,4 +1,4 @@
-//! What else may happen to a tenant during its online move, which can last for days.
+//! Decides which other operations may run on a tenant during its online move, which can last for days.
 
 use super::switch;
 use crate::ids::{OperationId, Stamp, TenantId};
@@ -6,8 +6,8 @@ use crate::machine::operation::{self, Executor, Goal, Kind, Operation, Priority,
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// Whether a move currently lets the operations in [`runs_beside`] use its tenant's database. It does so while it
-/// follows changes, after its switch, and once an undo has finished with the source.
+/// Whether a move currently lets the operations in [`runs_beside`] use its tenant's database. The move allows this in
+/// three phases: while it follows changes, after its switch, and after an undo has reversed its steps on the source.
 pub(crate) fn shares_database(operation: &Operation) -> bool {
     let has = |goal, state| operation.step(goal).is_some_and(|step| step.state == state);
     operation.is_online_move()
@@ -16,14 +16,15 @@ pub(crate) fn shares_database(operation: &Operation) -> bool {
             || has(Goal::PublishChanges, StepState::Undone))
 }
 
-/// Whether this kind may run during an online move. A drill may not, because its scratch database would keep the
-/// tenant's roles on the source from being dropped. A drift check may not, because the move has changed replica
-/// identities, and the check would report that as drift.
+/// Whether an operation of this kind may run during an online move. A restore drill is excluded, because the move
+/// could not drop the tenant's roles on the source while the drill's scratch database exists. A drift check is
+/// excluded, because it would report the replica identities that the move has changed as drift.
 pub(crate) fn runs_beside(kind: Kind) -> bool {
     matches!(kind, Kind::Backup | Kind::Verify | Kind::Expire | Kind::Export)
 }
 
-/// Whether a moving tenant may be suspended and resumed. It may once the move's login probes on the target are over.
+/// Whether a moving tenant may be suspended and resumed. Both are allowed once the move has finished its login probes
+/// on the target.
 pub(crate) fn allows_suspension(state: &State, tenant: &TenantId) -> bool {
     let publish = state.holder(tenant).and_then(|o| o.step(Goal::PublishChanges));
     publish.is_some_and(|step| step.state != StepState::Waiting)
@@ -46,8 +47,8 @@ pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<
     )))
 }
 
-/// Pins an operation that begins before the switch to the source group, so that it finishes there even after the
-/// switch.
+/// If an operation begins before a move's switch, pins it to the move's source group. The operation then finishes on
+/// the source, even if the tenant switches meanwhile.
 pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     let holder = state.holder(&operation.tenant);
     let following = holder.filter(|holder| holder.is_running(Goal::FollowChanges));
@@ -61,21 +62,22 @@ pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     }
 }
 
-/// Why the switch must wait for another operation.
-/// The switch waits for an operation that a person requested. It preempts a scheduled one instead.
+/// Describes the other operation that the switch must wait for, if any. The switch waits only for an operation that a
+/// person requested. A scheduled operation is preempted instead.
 pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<String> {
     let other = beside(state, &operation.tenant).find(|other| other.priority != Priority::Background)?;
     Some(format!("operation {}, which is using the tenant's database", other.id))
 }
 
-/// Call after an operation has been stored. `before` is its previous value.
+/// Applies the side effects of a change to a move. Call this after storing an operation, with the operation's previous
+/// value as `before`.
 pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
     let Some(after) = state.operations.get(&before.id).cloned() else {
         return;
     };
     if switch::is_holding(before) != switch::is_holding(&after) {
-        // Bump the tenant's revision, so that watches and caches see the new resolution.
-        // The move holds the tenant, so it exists.
+        // Bump the tenant's revision, so that watches and caches see that the hold has begun or ended. This cannot
+        // fail: the move has locked the tenant, so the tenant exists.
         let _ = state.edit_tenant(&before.tenant, at, |_| Ok(()));
     }
     if before.is_running(Goal::FollowChanges) && !after.is_running(Goal::FollowChanges) {

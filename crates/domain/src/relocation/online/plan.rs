@@ -22,7 +22,8 @@ pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
 pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
 /// The time taken by the steps of an offline move that do not depend on the database's size.
 const FIXED_PAUSE_MS: u64 = 5_000;
-/// A cautious rate for dumping, loading and comparing, if no drill has measured one.
+/// A conservative estimate of how fast a database is dumped, loaded and compared. It is used if no restore drill has
+/// measured the time.
 const BYTES_PER_MS: u64 = 10_000;
 const SOURCE_STEPS: [Goal; 4] =
     [Goal::PlanMove, Goal::PublishChanges, Goal::FollowChanges, Goal::UnpublishChanges];
@@ -35,7 +36,7 @@ pub struct Plan {
     /// Why the move cannot be online.
     pub obstacles: Vec<String>,
     pub database_bytes: u64,
-    /// The size of what is copied during the pause.
+    /// The amount of data that is copied during the pause.
     pub pause_bytes: u64,
     /// The expected pause if the move is online.
     pub expected_pause_ms: u64,
@@ -49,12 +50,12 @@ pub struct PlanMove {
     pub from: Name,
     pub to: Name,
     pub online: Box<Online>,
-    /// The move's option of the same name.
+    /// Whether the planned move would continue even if the loaded database differed from its source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_differences: bool,
 }
 
-/// Why the options rule a move out.
+/// The reason why a move is not possible with the requested options.
 pub(crate) struct Objection {
     pub code: &'static str,
     pub field: &'static str,
@@ -89,8 +90,9 @@ pub fn obstacles(state: &State, from: &Name, to: &Name) -> Vec<String> {
     found
 }
 
-/// The expected pause of an offline move: from the tenant's last drill, which loads and checks as a move does, or else
-/// from its size. `None` if neither is known.
+/// Estimates the pause of an offline move. The estimate is based on the tenant's last restore drill, because a drill
+/// loads and checks the database as a move does. Without a successful drill, it is based on the database's size.
+/// Returns `None` if the size is unknown too.
 pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option<u64>) -> Option<u64> {
     let catalog = state.backups.get(tenant);
     let latest = catalog.and_then(|catalog| catalog.latest());
@@ -150,7 +152,7 @@ pub(crate) fn start(
 }
 
 impl Online {
-    /// Whether the move was asked to be offline, or has an obstacle.
+    /// Whether the move is offline, either by request or because an obstacle prevents an online move.
     pub fn is_offline(&self) -> bool {
         self.options.offline || self.plan.as_ref().is_some_and(|plan| !plan.obstacles.is_empty())
     }
@@ -173,7 +175,8 @@ impl Online {
         Ok(())
     }
 
-    /// Why the options rule this move out, if they do. A pause of unknown length exceeds every limit.
+    /// Why this move is not possible with the requested options. `None` if it is possible. An offline pause of unknown
+    /// length counts as exceeding any `max_pause_ms`.
     pub(crate) fn objection(&self) -> Option<Objection> {
         let obstacles = self.plan.as_ref().map(|plan| plan.obstacles.join("; "));
         let because = match obstacles.filter(|text| !text.is_empty()) {
@@ -238,7 +241,7 @@ impl Workflow for PlanMove {
         self.online.planned(state, &operation.tenant, (&self.from, &self.to), result)
     }
 
-    /// Planning fails whenever the options would rule out the move itself.
+    /// Planning fails if the move itself would not be possible with the requested options.
     fn next(&self, _state: &State, _operation: &Operation) -> Next {
         self.online.objection().map_or(Next::Advance, Next::from)
     }

@@ -1,4 +1,4 @@
-//! Bounds the pause of an online move, keeps `follow_changes` going through outages, and finds moves that are stalled.
+//! Limits the pause of an online move, retries `follow_changes` during outages, and finds moves that are stalled.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use crate::values::Name;
 pub const HOLD_MS: u64 = 10_000;
 /// A move fails when `finish_copy` shows no progress for this long.
 pub const FINISH_MS: u64 = 15_000;
-/// The most consecutive attempts at `follow_changes` that may fail quickly. They take about two minutes.
+/// How many attempts at `follow_changes` may fail quickly in a row. Together, these attempts take about two minutes.
 const FOLLOW_ATTEMPTS_MAX: u32 = 20;
-/// An attempt that lasted this long counts as having worked, which resets the count of failures.
+/// If an attempt ran for this long before it failed, the count of failures is reset.
 const WORKED_MS: u64 = 60_000;
 /// The number of attempts at which the backoff reaches its maximum.
 const SLOWEST_TRIES: u32 = 6;
 
 /// Whether a move's pause must end: its hold was not renewed, or its target makes no progress.
 pub(crate) fn is_overdue(state: &State, operation: &Operation, liveness: &AgentLiveness, now: Stamp) -> bool {
-    // An attempt that reports progress is timed out by the agent itself.
+    // The registry does not time out an attempt that reports progress, because the agent enforces that timeout itself.
     let is_at_work = || {
         let group = operation.group(state);
         liveness.progress_of(operation).is_some()
@@ -41,8 +41,8 @@ pub(crate) fn is_finish_late(operation: &Operation, now: Stamp) -> bool {
     switch::finishing(operation).is_some_and(|closed| now.millis_since(closed.at) >= FINISH_MS)
 }
 
-/// Ends a hold that is overdue, and returns whether it did. The attempt stays open, because its agent may still be
-/// running and only be cut off from the registry.
+/// Ends the hold if it is overdue, and returns true in that case. The attempt stays open, because its agent may be cut
+/// off from the registry but still running.
 pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
     let is_overdue = is_hold_overdue(operation, at);
     let hold = super::of_mut(operation).and_then(|online| online.hold.as_mut());
@@ -52,9 +52,9 @@ pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
     is_overdue
 }
 
-/// Counts a failed attempt, and returns the step's attempt limit if it is not the usual one. Failures of
-/// `follow_changes` do not count while the target is down. If it stays down, the move ends when its replication slot
-/// reaches the limit on retained WAL.
+/// Counts a failed attempt. Returns the step's attempt limit, or `None` if the usual limit applies. Failures of
+/// `follow_changes` do not count while the target is down. If the target stays down, the move ends when its
+/// replication slot reaches the limit on retained WAL.
 pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation) -> Option<u32> {
     if is_finish_late(operation, at) {
         return Some(0);

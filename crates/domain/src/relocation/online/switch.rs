@@ -1,7 +1,7 @@
 //! Decides when a tenant may switch to its copy, and holds its clients during the pause.
 //!
-//! During a hold, clients delay new transactions. The hold only spares them errors: it is the source's agent that
-//! prevents writes, by closing the database.
+//! During a hold, clients delay new transactions. The hold only protects clients from errors, and is not what prevents
+//! writes. The source's agent prevents writes by closing the database.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,28 +15,31 @@ use crate::machine::state::{Change, State};
 use crate::relocation::online::other_operations;
 use crate::values::Name;
 
-/// The failure code of a move whose copy may lack changes, as when the source changed its primary after it was closed.
+/// The failure code of a move whose copy may lack changes. This happens, for example, if the source group changes its
+/// primary after the source database was closed.
 pub const MOVE_GAP: &str = "MOVE_GAP";
 /// The failure code of a move whose target did not take over during the pause.
 pub const SWITCH_FAILED: &str = "SWITCH_FAILED";
-/// How often a hold is renewed in the log, so that any leader can tell whether its agent is silent.
+/// How often a hold's renewal is written to the Raft log. From the log, even a new leader can see whether the agent
+/// has stopped renewing the hold.
 const RENEW_MS: u64 = 3_000;
 
-/// An attempt at `follow_changes` has asked clients to hold new transactions.
+/// Records that an attempt at `follow_changes` has asked clients to delay new transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hold {
     pub attempt: u32,
     pub since: Stamp,
-    /// `None`: the agent was silent for too long, and clients are not held.
+    /// When the agent last renewed the hold. `None` if the hold has expired, so that clients no longer delay
+    /// transactions.
     pub renewed: Option<Stamp>,
-    /// The target's epoch at `since`. The switch fails if that epoch changes: a newly promoted standby may have a stale
-    /// copy that still looks complete, because an earlier attempt marked it so.
+    /// The target's epoch at `since`. The switch fails if that epoch changes, because a newly promoted standby may
+    /// have a stale copy. That copy could still look complete, if an earlier attempt had marked it as complete.
     pub target_epoch: Epoch,
 }
 
-/// Records that `follow_changes` is done:
-/// the time, the source's epoch then, and the target's epoch when the pause began.
+/// Records that `follow_changes` is done and the source is closed. `at` and `source_epoch` are from that moment.
+/// `target_epoch` is from the start of the pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Closed {
@@ -54,7 +57,7 @@ pub struct Request {
     pub force: bool,
 }
 
-/// An agent starts, renews or ends a hold.
+/// The command with which an agent starts, renews or ends a hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetHold {
@@ -84,7 +87,8 @@ pub(crate) fn request(state: &mut State, at: Stamp, order: &Request) -> Result<C
     Ok(operation::store(state, at, operation))
 }
 
-/// The operation that `order` names. Refuses unless the order is for its current attempt at `follow_changes`.
+/// The operation that `order` names. Refuses unless `order` is for that operation's current attempt at
+/// `follow_changes`.
 pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, Refusal> {
     let is_open = |operation: &&Operation| {
         let Some((step, Direction::Forward)) = operation.open_step() else {
@@ -104,7 +108,7 @@ pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, 
     })
 }
 
-/// Whether [`SetHold`] would change something. Otherwise it need not be proposed.
+/// Whether [`SetHold`] would change something. If not, the command need not be proposed.
 pub fn changes_hold(state: &State, operation: &Operation, hold: bool, now: Stamp) -> bool {
     let known = hold_of(operation);
     match (hold, known.and_then(|known| known.renewed)) {
@@ -140,7 +144,7 @@ pub(crate) fn hold_of(operation: &Operation) -> Option<Hold> {
     (operation.is_running(Goal::FollowChanges) && step.attempt == hold.attempt).then_some(hold)
 }
 
-/// Set while a move's source is closed and its target finishes the copy.
+/// Returns the `Closed` record while a move's source is closed and its target is finishing the copy.
 pub(crate) fn finishing(operation: &Operation) -> Option<Closed> {
     let closed = super::of(operation)?.closed;
     closed.filter(|_| operation.is_running(Goal::FinishCopy))
@@ -156,7 +160,7 @@ pub fn is_held(state: &State, tenant: &TenantId) -> bool {
     state.holder(tenant).is_some_and(is_holding)
 }
 
-/// Why the switch may not begin now. `None` if it may, or has begun.
+/// Describes what the switch is waiting for. `None` if the switch may begin now, or has already begun.
 pub fn waits_for(state: &State, operation: &Operation, now: Stamp) -> Option<String> {
     if is_holding(operation) {
         return None;
@@ -172,7 +176,8 @@ pub fn waits_for(state: &State, operation: &Operation, now: Stamp) -> Option<Str
         .or_else(|| other_operations::delays_switch(state, operation))
 }
 
-/// What the switch mode waits for. The maintenance window is that of the tenant's current group.
+/// Describes what the switch must wait for under its switch mode: an operator's command, or the maintenance window of
+/// the tenant's current group.
 pub(super) fn waits_for_operator(state: &State, operation: &Operation, now: Stamp) -> Option<String> {
     let online = super::of(operation).filter(|online| !online.is_switch_requested)?;
     match online.options.switch_mode {
@@ -191,7 +196,7 @@ pub(super) fn waits_for_operator(state: &State, operation: &Operation, now: Stam
     }
 }
 
-/// Whether a group has a primary that runs, and whose agent is not known to be silent.
+/// Whether a group has a running primary, and the primary's agent is not marked as silent.
 pub(super) fn is_up(state: &State, name: &Name) -> bool {
     let primary = state.groups.get(name).and_then(|group| group.primary_member());
     state.is_steady(name)

@@ -18,7 +18,7 @@ pub const SETTLED_MS: u64 = 60_000;
 /// Loading a database also writes WAL and temporary files, so a target needs this many times the database's size.
 const SPACE_FACTOR: u64 = 2;
 
-/// What the leader has measured.
+/// The usage reports and load averages that the leader has collected.
 #[derive(Clone, Copy)]
 pub struct Measurements<'a> {
     pub reports: &'a Reports,
@@ -31,7 +31,7 @@ pub(super) struct Figures<'a> {
     pub group: &'a Group,
     pub limits: search::Group<'a>,
     pub window_ms: u64,
-    /// Sorted by slug. A tenant that is being moved counts on its target.
+    /// The group's tenants, sorted by slug. A tenant that is being moved is listed under its target group.
     pub tenants: Vec<(&'a Tenant, Usage)>,
 }
 
@@ -106,7 +106,7 @@ fn exclusion(state: &State, group: &Group) -> Option<&'static str> {
     }
 }
 
-/// The target of a tenant's move, until it has switched.
+/// The group that a tenant is moving to. `None` if the tenant is not moving, or has already switched.
 fn destination<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Name> {
     match state.holder(&tenant.id)?.task.as_deref()? {
         Task::Move(task) if task.to != tenant.placement.group => Some(&task.to),

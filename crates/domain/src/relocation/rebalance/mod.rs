@@ -1,4 +1,5 @@
-//! Plans online moves that even out the groups' size and load. A plan is not stored: its moves are ordinary ones.
+//! Plans online moves that even out the groups' size and load. A plan is not stored. Each planned move runs as an
+//! ordinary move.
 
 mod figures;
 mod rules;
@@ -17,16 +18,16 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// What is to be evened out.
+/// The scope and limits of a rebalance.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
     /// Only the groups of this region take part.
     pub region: Option<Name>,
     /// These tenants stay where they are.
     pub excluded: BTreeSet<TenantId>,
-    /// Unhealthy tenants, which also stay, each with what is wrong.
+    /// The unhealthy tenants, each with a description of its problem. They also stay where they are.
     pub unhealthy: BTreeMap<TenantId, String>,
-    /// These tenants are chosen first, so that moves that await approval stay in the plan while the load changes.
+    /// These tenants are chosen first. A move that awaits approval then stays in the plan, even if the load changes.
     pub preferred: BTreeSet<TenantId>,
     pub limits: Limits,
 }
@@ -39,7 +40,8 @@ pub struct Plan<'a> {
     pub groups: Vec<(&'a Group, Result<Balance, String>)>,
     /// One sentence for each imbalance that remains after the moves, with the cause.
     pub uneven: Vec<String>,
-    /// The tenants whose move would help but that must stay, by slug, with the reason: bad health or a failed move.
+    /// The tenants that must stay although moving them would help. Maps each slug to the reason, which is bad health
+    /// or a failed move.
     pub staying: BTreeMap<String, String>,
     /// The plan stopped at the request's limit on moves, although more moves would help.
     pub is_limited: bool,
@@ -51,7 +53,7 @@ pub struct Move<'a> {
     pub tenant: &'a Tenant,
     pub to: &'a Name,
     pub usage: Usage,
-    /// One sentence. Its figures assume that the earlier moves have been made.
+    /// One sentence that explains the move. The figures in it assume that the plan's earlier moves have been made.
     pub reason: String,
 }
 
@@ -60,13 +62,13 @@ pub struct Move<'a> {
 pub struct Balance {
     pub before: Totals,
     pub after: Totals,
-    /// The size of its smallest data disk. `None`: its agents measure none.
+    /// The size of the group's smallest data disk. `None` if the group's agents report no data disk.
     pub disk_bytes: Option<u64>,
-    /// The time that its load is averaged over.
+    /// The period over which the group's load is averaged.
     pub window_ms: u64,
 }
 
-/// The sum of a group's tenants.
+/// The number of a group's tenants, and their total usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub tenants: usize,
@@ -81,7 +83,8 @@ impl Request {
     }
 }
 
-/// The figures that a plan is made from. Taking them is quick, so the measurements need not stay locked for the search.
+/// A copy of the figures that a plan is made from. Copying them is quick, and lets the caller release its lock on the
+/// measurements before the search.
 pub struct Survey<'a> {
     state: &'a State,
     request: &'a Request,

@@ -1,4 +1,5 @@
-//! Decides where a rebalance may take a tenant: only where a move is allowed and the tenant loses nothing by it.
+//! Decides to which groups a rebalance may move a tenant. The move must be allowed, and must not cost the tenant
+//! anything that it has now, such as a standby.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub(super) struct Rules<'a> {
     failed_moves: BTreeMap<&'a TenantId, &'a Operation>,
     /// The tenants that must stay, by slug, with the reason. This is copied to the plan.
     pub staying: BTreeMap<String, String>,
-    /// The cached obstacle for each source and target. It is the same for every tenant.
+    /// Caches the obstacle, if any, for each pair of source and target. Such an obstacle is the same for every tenant.
     routes: BTreeMap<(&'a Name, &'a Name), Option<String>>,
 }
 
@@ -72,7 +73,7 @@ impl<'a> Rules<'a> {
         })
     }
 
-    /// What an operator should look into before the tenant moves.
+    /// A problem that an operator should investigate before the tenant moves.
     fn trouble(&self, tenant: &Tenant) -> Option<String> {
         if let Some(why) = self.request.unhealthy.get(&tenant.id) {
             return Some(format!("its health is bad: {why}"));
@@ -85,8 +86,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count, because that check
-/// runs again before the next move, and shows whether the cause is still there.
+/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count. That check runs
+/// again before the next move, and shows whether the cause is still there.
 fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
     let ended = state.ended.iter();
     let recent = ended.filter(|(at, _)| now.millis_since(*at) < FAILURE_HOURS * 3_600_000);
@@ -106,7 +107,8 @@ fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
 fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let (source, target) = (&from.name, &to.name);
     let has_standby = |group: &Group| group.servers(state).count() > 1;
-    // A move to a newer version cannot be reversed, so it is left to an upgrade.
+    // A rebalance never changes a tenant's major version, because a move to a newer version cannot be reversed.
+    // Operators use an upgrade for that.
     if from.major_version() != to.major_version() {
         return Some(format!("groups {source} and {target} run different major versions of PostgreSQL"));
     }

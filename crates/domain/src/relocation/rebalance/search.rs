@@ -1,8 +1,10 @@
-//! Searches for a small set of moves that evens out groups. It knows only figures;
-//! the caller decides where a tenant may go.
+//! Searches for a small set of moves that evens out groups. The search works only with figures. The caller decides
+//! where a tenant may go.
 //!
-//! Each step takes the two groups that differ most, and moves the tenant that most lowers the sum of the squares of all
-//! groups' size and load. That sum only falls, so the search ends. Then every move that has become needless is dropped.
+//! The search reduces a cost, which is the sum of the squares of every group's size and load. Each step takes the
+//! two groups that differ most, and moves the tenant that lowers the cost most. The cost falls with every step, so the
+//! search terminates. Moves that have become unnecessary are then dropped.
+//!
 //! Finding the smallest set of moves is NP-hard, so a plan may have a few more moves than necessary.
 
 use std::collections::BTreeSet;
@@ -13,7 +15,8 @@ use crate::values::Name;
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
-/// The most search steps per allowed move. It bounds the steps that only change the target of an already planned move.
+/// The search takes at most this many steps for each move that `max_moves` allows. `max_moves` alone does not limit
+/// the steps, because a step may only change the target of a move that is already planned.
 const STEPS_PER_MOVE: usize = 10;
 
 /// What is evened out.
@@ -25,7 +28,7 @@ pub enum Measure {
 
 const MEASURES: [Measure; 2] = [Measure::Size, Measure::Load];
 
-/// What a tenant uses, or all tenants of a group.
+/// The size and load of one tenant, or of all tenants of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub bytes: u64,
@@ -33,7 +36,7 @@ pub struct Usage {
     pub load_ms: u64,
 }
 
-/// When groups count as even, and how long a plan may be.
+/// The thresholds below which groups count as even, and the maximum number of moves in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Two groups are even while their difference is at most this percentage of the higher figure.
@@ -43,32 +46,33 @@ pub struct Limits {
     pub max_moves: usize,
 }
 
-/// A group that takes part.
+/// A group that takes part in the rebalance.
 #[derive(Clone, Debug)]
 pub struct Group<'a> {
     pub region: &'a Name,
     /// A group with a larger disk gets a larger share of the data. `None`: assume the mean of the other groups' disks.
     pub disk_bytes: Option<u64>,
-    /// The total size of the databases that the group can still take. Tenants that leave do not add to it, so that the
-    /// moves can run in any order.
+    /// The total size of the databases that the group can still take. Space that departing tenants would free is not
+    /// counted, so that the moves can run in any order.
     pub room_bytes: u64,
     /// The number of databases that may still arrive.
     pub room_databases: usize,
-    /// Its load was watched for long enough to be the reason for a move.
+    /// The group's load has been measured for long enough to justify a move.
     pub is_load_settled: bool,
 }
 
-/// A tenant of one of those groups.
+/// A tenant of a group that takes part in the rebalance.
 #[derive(Clone, Debug)]
 pub struct Tenant<'a> {
     pub group: usize,
     pub regions: &'a [Name],
     pub usage: Usage,
-    /// If moving it helps at all, it is chosen even before tenants whose move would help more.
+    /// If moving this tenant helps at all, it is chosen even before tenants whose move would help more.
     pub is_preferred: bool,
 }
 
-/// Whether a tenant may move from its own group to another, both by index. The error says why not.
+/// Checks whether a tenant may move to another group. The arguments are the tenant's index and the target group's
+/// index. The error explains why the tenant may not move.
 pub type Check<'a> = &'a mut dyn FnMut(usize, usize) -> Result<(), String>;
 
 /// One move of a plan.
@@ -85,7 +89,7 @@ pub struct Uneven {
     pub high: usize,
     pub low: usize,
     pub measure: Measure,
-    /// What keeps the most useful tenant where it is. `None`: no move would help enough.
+    /// The obstacle to the move that would help most. `None`: no move would help enough.
     pub obstacle: Option<String>,
 }
 
@@ -126,7 +130,7 @@ impl Usage {
         }
     }
 
-    /// The sum of both.
+    /// Adds `other` to this usage.
     pub fn plus(self, other: Usage) -> Usage {
         Usage {
             bytes: self.bytes.saturating_add(other.bytes),
@@ -134,7 +138,7 @@ impl Usage {
         }
     }
 
-    /// What is left without the other.
+    /// Subtracts `other` from this usage.
     pub fn minus(self, other: Usage) -> Usage {
         Usage {
             bytes: self.bytes.saturating_sub(other.bytes),
@@ -160,16 +164,16 @@ impl Limits {
     }
 }
 
-/// A group as the moves so far leave it.
+/// A group's state after the moves that have been planned so far.
 #[derive(Clone, Default)]
 struct Planned {
     tenants: BTreeSet<usize>,
     usage: Usage,
     arriving_bytes: u64,
     arriving_databases: usize,
-    /// Its disk's size, relative to the mean.
+    /// The size of the group's disk, divided by the mean disk size of all groups.
     disk_share: f64,
-    /// The value of `Search::clock` at its last change.
+    /// The value of `Search::clock` when this group last changed.
     changed: u32,
 }
 
@@ -180,11 +184,11 @@ struct Search<'a> {
     check: Check<'a>,
     planned: Vec<Planned>,
     placed: Vec<usize>,
-    /// By measure: a typical group's figure, which makes size and load comparable.
+    /// A typical group's size and load. Each measure is divided by its scale, so that size and load are comparable.
     scales: [f64; 2],
     clock: u32,
-    /// By source, target and measure: the value of `clock` when a search found no move.
-    /// It is valid until either group changes.
+    /// For each source, target and measure, the value of `clock` when the search last found no move. The search skips
+    /// that combination until one of the two groups changes.
     exhausted: Vec<[u32; 2]>,
 }
 
@@ -230,7 +234,8 @@ impl<'a> Search<'a> {
         best.map(|(_, step)| step)
     }
 
-    /// The best move and its gain: from the highest group that has a move, to the lowest group that it can reach.
+    /// The best move for one measure, and its gain. Sources are tried from the highest figure down, and targets from
+    /// the lowest figure up. The first pair that has a useful move is chosen.
     fn next_move_for(&mut self, measure: Measure) -> Option<(f64, Move)> {
         let order = self.lowest_first(measure);
         for &from in order.iter().rev() {
@@ -252,8 +257,9 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The best move between two groups. There is none unless the movable tenants together could narrow the gap by the
-    /// tolerance. Otherwise a group with one huge tenant would lose all its small ones, for almost no gain.
+    /// The best move between two groups. Returns a move only if all movable tenants together could narrow the gap by
+    /// at least the tolerance. Without this rule, a group with one huge tenant would lose all its small tenants, for
+    /// almost no gain.
     fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
         let mut missing = self.tolerated(from, evens);
         let mut best: Option<(f64, Move)> = None;
@@ -270,7 +276,8 @@ impl<'a> Search<'a> {
         best.filter(|_| missing <= 0.0)
     }
 
-    /// The tenants whose move would help, each with how much it narrows the gap, and with its gain in both measures.
+    /// The tenants whose move would help. Each tuple has the tenant's index, the amount by which the move narrows the
+    /// gap, and the move's gain summed over both measures.
     fn useful(&self, from: usize, to: usize, measure: Measure) -> Vec<(usize, f64, f64)> {
         let gaps = MEASURES.map(|m| self.level(from, m) - self.level(to, m));
         let per_unit = MEASURES.map(|m| 1.0 / self.share(from, m) + 1.0 / self.share(to, m));
@@ -290,7 +297,8 @@ impl<'a> Search<'a> {
                 amount * (2.0 * gaps[at] - amount * per_unit[at]) / self.scales[at].powi(2)
             });
             let gain = gains[0] + gains[1];
-            // Skip a move that only flips which group is higher: the slightest change would call for moving back.
+            // Skip a move that only swaps which group is higher. After such a move, the slightest change in the
+            // figures would make the next plan move the tenant back.
             let helps = narrows > 0.0 && (left >= 0.0 || narrows >= tolerated);
             (helps && gain > MIN_GAIN).then_some((index, narrows, gain))
         });
@@ -333,7 +341,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes a move back if its two groups are even without it, and no other move becomes due.
+    /// Removes a move from the plan if it is unnecessary. That is the case if, without the move, its two groups are
+    /// even and the search finds no other move to make.
     fn undo_if_needless(&mut self, step: Move) -> bool {
         let home = self.tenants[step.tenant].group;
         self.place(step.tenant, home);
@@ -345,7 +354,8 @@ impl<'a> Search<'a> {
         is_needless
     }
 
-    /// Compares each group with the lowest one in its own region, or in a region that one of its tenants allows.
+    /// Finds the remaining imbalances. Each group is compared with the group that has the lowest figure. Only groups
+    /// in the same region, or in a region that one of the first group's tenants allows, are considered.
     fn uneven(&mut self) -> Vec<Uneven> {
         let mut found = Vec::new();
         for measure in MEASURES {
@@ -383,7 +393,7 @@ impl<'a> Search<'a> {
         self.level(high, measure) - self.level(low, measure) > self.tolerated(high, measure)
     }
 
-    /// How far another group may be below this one.
+    /// How far another group's figure may be below this group's figure while the two still count as even.
     fn tolerated(&self, group: usize, measure: Measure) -> f64 {
         (self.level(group, measure) * self.limits.tolerance()).max(self.limits.min_gap(measure))
     }

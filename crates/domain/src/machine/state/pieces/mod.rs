@@ -25,7 +25,8 @@ use crate::values::Claim;
 use row::HeadRow;
 pub(crate) use row::TenantRow;
 
-/// The most rows in a piece. It is small enough to stay in the CPU cache between decryption and parsing.
+/// The maximum number of rows in a piece. Such a piece is small enough to stay in the CPU cache between decryption and
+/// parsing.
 const ROWS_MAX: usize = 64;
 
 /// A part of a State. Its content is private to this module.
@@ -40,13 +41,13 @@ enum Part<'a> {
     Tenants(#[serde(borrow)] Vec<TenantRow<'a>>),
     Claims(Vec<(Cow<'a, Claim>, Cow<'a, TenantId>)>),
     Heads(#[serde(borrow)] Vec<HeadRow<'a>>),
-    /// One principal's saved results.
+    /// The saved results of one principal's requests.
     Answers(&'a str, Vec<AnswerRow<'a>>),
     /// One chunk of a schema file.
     Chunk(ChunkHash, StoredChunk),
     /// One tenant's backups.
     Backups(TenantId, Arc<Catalog>),
-    /// The last piece. Without it, the input was truncated.
+    /// The last piece. If it is missing, the input was truncated.
     End,
 }
 
@@ -108,7 +109,7 @@ pub struct StateAssembler {
 }
 
 impl StateAssembler {
-    /// Takes the next piece, and returns the State after the last one.
+    /// Takes the next piece. Returns the State if that piece was the last.
     pub fn take(&mut self, Piece(part): Piece<'_>) -> Result<Option<State>, InvalidPieces> {
         match part {
             Part::Rest(rest) if self.rest.is_none() => self.rest = Some(rest),

@@ -1,6 +1,7 @@
 //! Positional rows for a tenant and for the head of an audit chain.
 //!
-//! Both conversions name every field, so adding a field without a column does not compile.
+//! The conversions to and from a row name every field of the struct. A new field therefore causes a compile error
+//! until it has a column.
 //!
 //! Audit records contain the hash of a tenant's row. If a column is added, a cluster at an earlier cluster version must
 //! keep hashing the row without it.
@@ -51,7 +52,8 @@ type AccessColumns<'a> = (
 /// The credential's version, slot in use and last rotation; passwords a and b, and the audit key.
 type SecretColumns<'a> = (u64, Slot, Option<Stamp>, [SealedRow<'a>; 3]);
 
-/// Status, created, updated, modified, the operation that holds it, dispute, why it is not ready.
+/// Status, created, updated, modified, the operation that has locked the tenant, restore conflict, and the reason why
+/// the tenant is not ready.
 type LifecycleColumns<'a> = (
     Status,
     Stamp,

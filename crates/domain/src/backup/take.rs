@@ -33,7 +33,7 @@ pub struct Create {
 pub struct Take {
     pub backup: BackupRef,
     pub kind: Kind,
-    /// Set once it is in the catalog.
+    /// Set once the backup is in the catalog.
     pub data_time: Option<Stamp>,
 }
 
@@ -46,7 +46,7 @@ pub struct Taken {
     pub database_bytes: u64,
     pub rows: u64,
     pub schema_version: u32,
-    /// For the first backup of an online move: the position of its slot's snapshot.
+    /// The LSN of the snapshot that the move's replication slot exported. Set only for an online move's first backup.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot_lsn: u64,
     /// The store was down, and the backup is in the store's copy instead.
@@ -72,7 +72,7 @@ pub(super) fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -
     task::start(state, at, actor, new)
 }
 
-/// Scheduled operations have a lower priority than those that a person requests.
+/// Gives scheduled operations a lower priority than operations that a person requests.
 pub(crate) fn scheduling(scheduled: bool) -> SchedulingOptions {
     SchedulingOptions {
         queue: true,
@@ -121,7 +121,8 @@ impl Workflow for Take {
         if let Some(copy) = store::copy::copy_of(state, &self.backup.store).filter(|_| taken.in_copy) {
             self.backup.store = copy.name.clone();
         }
-        // A database host's clock must not decide which backup is the latest, or when one expires.
+        // The reported time comes from the database host's clock, which must not decide which backup is the latest or
+        // when a backup expires. So the time is clamped to the registry's own timestamps.
         let data_time = match self.kind {
             Kind::PointInTime => taken.data_time,
             _ => taken.data_time.max(operation.created),

@@ -17,7 +17,7 @@ use crate::machine::state::{Change, State};
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// `None`: the last verified one.
+    /// The backup to check. `None` means the last verified backup.
     pub backup: Option<BackupId>,
     pub drill: bool,
     pub scheduled: bool,
@@ -36,9 +36,9 @@ pub struct Verify {
 pub struct Drill {
     pub backup: BackupId,
     pub at: Stamp,
-    /// How long loading and checking took, if it passed.
+    /// How long it took to load and check the backup. 0 if the drill failed.
     pub took_ms: u64,
-    /// `None`: it passed.
+    /// `None` if the drill passed.
     pub error: Option<String>,
     /// The tenant's schema version when the backup was taken. `None` before cluster version 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,9 +48,9 @@ pub struct Drill {
 /// The result and the time of an attempt to load a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Load {
-    /// A drill restored it, and found no difference.
+    /// A drill restored the backup, and found no difference.
     Drilled(Stamp),
-    /// A drill or a restore could not load it.
+    /// A drill or a restore could not load the backup.
     Failed(Stamp),
 }
 
@@ -103,7 +103,8 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
         false => super::Status::after_failure(state, operation),
     };
     super::edit(state, &operation.tenant, |catalog| {
-        // If this backup lacked its key, the key is now back. Forget the drill that failed for that reason.
+        // If this backup's key was missing, a passed check shows that the key is back. Forget the drill that failed
+        // because of the missing key.
         if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
             catalog.drill.take_if(|drill| drill.backup == backup.id && drill.error.is_some());
         }
@@ -131,7 +132,7 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
     });
 }
 
-/// Records the outcome of a restore of this tenant's backup or WAL, in place or into another tenant.
+/// Records the outcome of a restore from `tenant`'s backup or WAL. The restore may be in place or into another tenant.
 pub(super) fn record_restore(state: &mut State, at: Stamp, operation: &Operation, tenant: &TenantId) {
     let failure = Failure::of(operation, at);
     let has_outcome = failure.is_some() || operation.status == Status::Done;

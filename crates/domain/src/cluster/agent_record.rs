@@ -1,4 +1,5 @@
-//! Records of what an agent hosts, signed by the registry and stored unchanged by the agent.
+//! Records that describe an agent's group and tenants. The registry signs the records, and the agent stores them
+//! unchanged.
 //!
 //! The records are used to recover when the registry is lost.
 //!
@@ -44,9 +45,9 @@ pub struct Statement {
     pub cluster_id: String,
     /// The agent that received it.
     pub agent: Name,
-    /// The revision of its content. Of two records about one subject, the newer wins.
+    /// The revision of the record's content. If two records have the same subject, the newer record wins.
     pub revision: Revision,
-    /// When it was made.
+    /// When the record was made.
     pub at: Stamp,
     pub said: StatementBody,
 }
@@ -56,7 +57,8 @@ pub struct Statement {
 pub enum StatementBody {
     /// The agent's own group.
     Group(Box<HostedGroup>),
-    /// A tenant that is on the agent's group, or that has moved from there to the group in its placement.
+    /// A tenant that is on the agent's group, or that has moved away from that group. The tenant's placement names its
+    /// current group.
     Hosts(Box<HostedTenant>),
     /// The tenant was deleted. Its id is never used again.
     Gone(TenantId),
@@ -71,7 +73,8 @@ pub struct HostedGroup {
     /// Omitted for a group that never had a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
-    /// The encrypted key ring. A restore needs it to decrypt passwords that use a key newer than the registry's backup.
+    /// The encrypted key ring. A password may be encrypted with a key that is newer than the registry's backup, and a
+    /// restore needs the ring to decrypt such a password.
     /// Omitted if no agent of the group can work with a key ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
@@ -80,7 +83,7 @@ pub struct HostedGroup {
     pub external: Option<ExternalGroup>,
 }
 
-/// What a restored registry needs to resolve a tenant again. The tenant's database is named after its id.
+/// The data that a restored registry needs to resolve a tenant again. The database's name is derived from `id`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostedTenant {
@@ -140,7 +143,7 @@ impl Statement {
 }
 
 impl StatementBody {
-    /// The tenant or group that it is about.
+    /// The tenant or group that the record is about.
     pub fn subject(&self) -> Subject {
         match self {
             StatementBody::Group(hosting) => Subject::Group(hosting.group.name.clone()),
@@ -174,7 +177,8 @@ impl HostedTenant {
     }
 }
 
-/// Whether both tenants would produce the same record. Every field is named, so that a new one cannot be forgotten.
+/// Whether both tenants would produce the same record. The pattern below lists every field of `Tenant`, so that a new
+/// field cannot be forgotten.
 pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,
@@ -210,7 +214,8 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
         && (credential, legal_hold, created) == (&other.credential, &other.legal_hold, &other.created)
 }
 
-/// The record about a tenant for a group's agents. `None` for an unknown tenant, since this State may be stale.
+/// The record about a tenant for a group's agents. An unknown tenant gives `None` rather than `Gone`, because `state`
+/// may be stale.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
         Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
@@ -228,7 +233,8 @@ pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody
     let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);
     let key_ring = state.keys.ring.clone().filter(|_| is_readable);
     let mut group = group.clone();
-    // An earlier release could not read a record with these fields, and the agent reports them again after a restore.
+    // Leave out the fields of cluster version 9, because an earlier release could not read a record that has them.
+    // Nothing is lost: the agent reports these fields again after a restore.
     for member in &mut group.members {
         member.facts.remove_version_9_fields();
     }

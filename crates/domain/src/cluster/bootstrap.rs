@@ -31,8 +31,8 @@ pub struct BootstrapCluster {
     pub node: NodeId,
     pub api_address: String,
     pub peer_address: String,
-    /// The initial cluster version, which is that of the bootstrapping node.
-    /// Entries from the releases that knew only the first cluster version omit this field.
+    /// The initial cluster version, taken from the bootstrapping node. This field is missing from a log entry that was
+    /// written by a release that supported only the first cluster version.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

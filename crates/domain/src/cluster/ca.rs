@@ -1,10 +1,11 @@
 //! Renews the issuing CA, and replaces the root CA in stages.
 //!
 //! ```text
-//! roots: A ── start ─► A B ── switch ─► B A ── finish ─► B        the first root is the one that issues
+//! roots: A ── start ─► A B ── switch ─► B A ── finish ─► B        the root listed first issues certificates
 //!          ◄─ revert ──    ◄── revert ──
 //! ```
-//! `Cluster::root_ca_pem` is the bundle of trusted roots. Certificates and keys are made before they are proposed.
+//! `Cluster::root_ca_pem` is the bundle of trusted roots. This module generates no certificates or keys: they are
+//! generated before a command is proposed, and arrive in the command.
 
 use std::fmt;
 
@@ -25,11 +26,12 @@ pub const RESOURCE: &str = "ca";
 /// The most lagging principals and tokens that a refusal names.
 const NAMED_MAX: usize = 3;
 
-/// What the registry holds of the CA, in addition to the certificates and the issuing key in `Cluster`.
+/// The CA's state, except for the certificates and the issuing key, which are in `Cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ca {
-    /// The key of the root that issues. Without it the issuing CA cannot renew itself.
+    /// The key of the active root, under which certificates are issued. Without this key, the issuing CA cannot renew
+    /// itself.
     pub root_key: Option<Sealed>,
     pub rotation: Option<Rotation>,
     /// When the bundle of trusted roots last changed. A watch that began earlier has outdated roots.
@@ -38,29 +40,29 @@ pub struct Ca {
     pub retired_roots_pem: String,
 }
 
-/// A replacement of the root that is in progress.
+/// An ongoing replacement of the root CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rotation {
     pub stage: Stage,
     /// When the stage began.
     pub since: Stamp,
-    /// The root that issues.
+    /// The active root, under which certificates are issued.
     pub root_pem: String,
-    /// The root that is trusted but does not issue.
+    /// The root that is trusted but issues no certificates in this stage.
     pub other: Hierarchy,
-    /// The principals that have reported this stage's roots and issuing CA in use.
+    /// The principals that have confirmed that they use this stage's roots and issuing CA.
     pub confirmed: OrdSet<String>,
 }
 
-/// How far a rotation is.
+/// The stage that a rotation has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Both roots are trusted, and only the old one has issued.
+    /// Both roots are trusted, but only the old root has issued certificates.
     Trusting,
-    /// The new root issues.
+    /// Certificates are issued under the new root.
     Issuing,
-    /// The old root issues again, and certificates under the new one may still be in use.
+    /// Certificates are issued under the old root again. Certificates from the new root may still be in use.
     Reverting,
 }
 
@@ -92,7 +94,7 @@ pub enum Order {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Renew {
-    /// The chain that it replaces.
+    /// The issuing chain that is being replaced.
     pub replaces_pem: String,
     pub issuing_chain_pem: String,
     pub issuing_key: Sealed,
@@ -100,17 +102,18 @@ pub struct Renew {
     pub root_key: Option<Sealed>,
 }
 
-/// The conditions for a rotation step that would lock out any principal that has not caught up with the present stage.
+/// The conditions under which a rotation may take its next step. The step would lock out any principal that has not
+/// caught up with the current stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
-    /// The minimum length of a stage. Several processes may share a principal, and the first of them to catch up
-    /// confirms for all. This gives the others time to catch up too.
+    /// The minimum duration of a stage. Several processes may share a principal, and the first process to catch up
+    /// confirms the stage for all of them. This delay gives the other processes time to catch up too.
     pub settle_ms: u64,
     pub force: bool,
 }
 
-/// What the next step waits for.
+/// A principal or token that has not caught up with the current stage, and so blocks the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Behind {
     /// An enrollment token that pins only the old root.
@@ -122,7 +125,7 @@ pub enum Behind {
         id: String,
         role: Role,
     },
-    /// An unused join token, which pins the root that issues now.
+    /// An unused join token, which pins the currently active root.
     Token {
         name: String,
         role: Role,
@@ -141,7 +144,7 @@ impl fmt::Display for Behind {
 }
 
 impl Ca {
-    /// Whether nothing is set, in which case State omits this field.
+    /// Whether nothing is set. An empty `Ca` is omitted when State is serialized.
     pub fn is_empty(&self) -> bool {
         *self == Ca::default()
     }
@@ -173,7 +176,7 @@ impl Order {
     }
 }
 
-/// The root that issues.
+/// The active root, under which certificates are issued.
 pub fn root_pem(state: &State) -> &str {
     match &state.ca.rotation {
         Some(rotation) => &rotation.root_pem,
@@ -182,8 +185,8 @@ pub fn root_pem(state: &State) -> &str {
 }
 
 /// The principals and tokens that have not caught up with the present stage. A principal whose certificate has expired
-/// is left out, because it needs a new join token anyway. So are API tokens and single sign-on users, which have no
-/// certificate to renew.
+/// is left out, because it needs a new join token anyway. API tokens and single sign-on users are also left out,
+/// because they have no certificate to renew.
 pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
     let Some(rotation) = &state.ca.rotation else {
         return Vec::new();
@@ -193,7 +196,7 @@ pub fn behind(state: &State, now: Stamp) -> Vec<Behind> {
         // A principal with an enrollment token has no certificate until its first replica enrolls.
         None => enrollment::has_token(state, id),
     };
-    // API tokens have no certificate, and a single sign-on user gets a new one at the next sign-in.
+    // API tokens have no certificate, and a single sign-on user gets a new certificate at the next sign-in.
     let principals =
         state.principals.values().filter(|known| crate::access::identity::is_enrolled(state, &known.id));
     let principals = principals
@@ -263,7 +266,7 @@ pub(crate) fn apply(state: &mut State, at: Stamp, actor: &str, order: Order) -> 
         (Order::Finish(_), Some(Trusting | Reverting)) => {
             return Err(refuse("the new root does not issue; run `reeve ca rotate switch` first"));
         }
-        // Going back never waits: the old root has been trusted all along.
+        // These two reverts skip the gate check, because the old root has been trusted all along.
         (Order::Revert(_), Some(Issuing)) => swap(state, at, Reverting),
         (Order::Revert(_), Some(Trusting)) => drop(end(state)),
     }
@@ -295,7 +298,7 @@ fn confirm(state: &mut State, actor: &str, began: Revision) -> Change {
     }
 }
 
-/// Lets the other root issue.
+/// Swaps the two roots, so that the other root becomes the active root.
 fn swap(state: &mut State, at: Stamp, stage: Stage) {
     let (Some(before), Some(issuing_key)) = (state.ca.rotation.clone(), state.cluster.issuing_key.clone())
     else {
@@ -319,7 +322,7 @@ fn begin_stage(state: &mut State, rotation: Rotation) {
     state.ca.rotation = Some(rotation);
 }
 
-/// Stops trusting the root that does not issue, and returns it.
+/// Ends the rotation. Removes the inactive root from the trusted roots, and returns that root.
 fn end(state: &mut State) -> Option<Hierarchy> {
     let rotation = state.ca.rotation.take()?;
     state.cluster.root_ca_pem = rotation.root_pem;

@@ -1,4 +1,5 @@
-//! Lists who got a tenant's data or credentials according to the audit log, and who is authorized to get them now.
+//! Lists the principals that got a tenant's data or credentials, according to the audit log. Also lists the principals
+//! that are authorized to get them now.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +25,11 @@ const ACTIONS: [&str; 9] = [
     READ_ERRORS,
 ];
 
-/// One tenant's access in a period.
+/// The accesses to one tenant's data during a period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessLog {
     by_actor: BTreeMap<(String, String), Access>,
-    /// Why some of the period was not read.
+    /// Why the audit records for part of the period were not read.
     pub incomplete: Option<String>,
 }
 
@@ -43,7 +44,7 @@ pub struct Access {
 }
 
 impl AccessLog {
-    /// Counts a record if it gave access. Records may come in any order.
+    /// Counts an audit record if it shows a successful access. Records may come in any order.
     pub fn add(&mut self, record: &RecordFields) {
         if record.outcome != "done" || !ACTIONS.contains(&record.action.as_str()) {
             return;
@@ -69,7 +70,7 @@ impl AccessLog {
     }
 }
 
-/// Why the tenant's audit chain may lack accesses made after `since`. `None` if it is complete.
+/// Why the tenant's audit chain may lack accesses made after `since`. `None` if the chain is complete.
 pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option<String> {
     if let Some(restored) = state.cluster.holders_since.filter(|restored| *restored >= since) {
         let time = restored.rfc3339();
@@ -81,7 +82,7 @@ pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option
     Some(format!("it was undeleted, and its earlier records are in the chain of {}", earlier.database))
 }
 
-/// The principals whose role and scope let them get a tenant's password, a login or a copy.
+/// The principals whose role and scope let them get a tenant's password, a login, or a copy of the tenant's data.
 pub(super) fn authorized<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> Vec<&'a Principal> {
     let group = state.tenants.get(tenant).and_then(|tenant| state.groups.get(&tenant.placement.group));
     let is_member = |principal: &Principal| {

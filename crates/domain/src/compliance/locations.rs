@@ -77,7 +77,7 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
     all
 }
 
-/// The replaced databases, backups, WAL and sinks of a tenant, which may have been deleted.
+/// The locations of a tenant's replaced databases, backups, WAL and sinks. This also works for a deleted tenant.
 fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
     let mut all = Vec::new();
     for kept in state.backups.get(tenant).iter().flat_map(|catalog| &catalog.kept) {
@@ -108,7 +108,7 @@ fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
     all
 }
 
-/// The stores to which the members of the tenant's present and former groups have sent PostgreSQL's audit records.
+/// The stores that have received PostgreSQL's audit records from any group that the tenant is or was on.
 fn audit_records(state: &State, tenant: &Tenant, family: &Family, now: Stamp) -> Vec<Location> {
     let was_undeleted = family.relatives.iter().any(|one| one.is_earlier_id);
     let created = if was_undeleted { family.created.unwrap_or(Stamp(0)) } else { tenant.created };
@@ -138,14 +138,14 @@ fn groups<'a>(state: &'a State, id: &TenantId) -> impl Iterator<Item = &'a Name>
     stays.map(|(group, ..)| group).chain(earlier)
 }
 
-/// The groups whose disks hold the tenant's database, or one that it replaced.
+/// The groups whose disks hold the tenant's current database, or a replaced database that is still kept.
 pub(super) fn holders<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Group> {
     let kept = state.backups.get(&tenant.id).into_iter().flat_map(|catalog| &catalog.kept);
     let groups: BTreeSet<&Name> = kept.map(|kept| &kept.group).chain([&tenant.placement.group]).collect();
     groups.into_iter().filter_map(|name| state.groups.get(name))
 }
 
-/// The stores that hold its backups or WAL, with their copies.
+/// The stores that hold the tenant's backups or WAL, and the copies of those stores.
 pub(super) fn stores<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Store> {
     let names: BTreeSet<&Name> = stored(state, &tenant.id).into_iter().map(|(_, name, _)| name).collect();
     names

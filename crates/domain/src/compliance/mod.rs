@@ -1,6 +1,6 @@
-//! The compliance report: what Reeve can show an auditor about the fleet and about each tenant.
+//! The compliance report, which gives an auditor evidence about the fleet and about each tenant.
 //!
-//! A check passes only on evidence. Where the evidence is missing or old, it is "not checked".
+//! A check passes only if there is evidence. If the evidence is missing or old, the check's outcome is "not checked".
 //!
 //! This module reads the data of all other modules, and no other module depends on it.
 
@@ -35,11 +35,12 @@ pub enum Outcome {
     Failed,
 }
 
-/// One observation that a check rests on.
+/// One piece of evidence for a check, with its outcome.
 type Observation = (Outcome, String);
 
 impl Check {
-    /// Builds a check whose outcome is that of its worst observation, listed first. With none, it is "not checked".
+    /// Builds a check from observations. The worst observation decides the outcome, and comes first in the evidence.
+    /// If there are no observations, the outcome is "not checked".
     fn of(name: &'static str, observations: impl IntoIterator<Item = Observation>) -> Check {
         let mut observations: Vec<_> = observations.into_iter().collect();
         observations.sort_by_key(|(outcome, _)| std::cmp::Reverse(*outcome));
@@ -60,7 +61,7 @@ fn age(what: &str, since: Stamp, limit_ms: u64, now: Stamp) -> Observation {
     passed_if(age_ms <= limit_ms, evidence)
 }
 
-/// The maximum age of something that is renewed every `every_ms`. A day is allowed for the renewal.
+/// The maximum age of something that is renewed every `every_ms`. The renewal may be late by up to a day.
 fn limit_of(every_ms: u64) -> u64 {
     match every_ms {
         0 => AGE_MAX_MS,

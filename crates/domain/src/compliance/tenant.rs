@@ -1,4 +1,4 @@
-//! The checks of one tenant.
+//! The compliance checks for one tenant.
 
 use super::data_access::{Access, AccessLog};
 use super::{AGE_MAX_MS, Check, Location, Observation, Outcome, age, limit_of, locations, passed_if, span};
@@ -28,7 +28,7 @@ pub struct Observed<'a> {
     pub measurements: Option<&'a DatabaseMeasurements>,
     pub limits: AgeLimits,
     pub access: &'a AccessLog,
-    /// Its copies, and their exports and streams in the period.
+    /// The copies, exports and stream sinks that received the tenant's rows.
     pub family: &'a Family,
     pub now: Stamp,
 }
@@ -65,7 +65,7 @@ pub fn tenant<'a>(state: &'a State, tenant: &Tenant, seen: Observed<'_>) -> Tena
     TenantReport { checks, locations, accesses, authorized: data_access::authorized(state, &tenant.id, now) }
 }
 
-/// Turns a health condition into an observation. `otherwise` is the outcome if the condition is a warning or bad.
+/// Turns a health condition into an observation. `otherwise` is the outcome for the grades `Warning` and `Bad`.
 fn from_health(conditions: &[Condition], name: &str, otherwise: Outcome) -> Option<Observation> {
     let condition = conditions.iter().find(|condition| condition.name == name)?;
     let outcome = match condition.grade {
@@ -76,7 +76,7 @@ fn from_health(conditions: &[Condition], name: &str, otherwise: Outcome) -> Opti
     Some((outcome, condition.message.clone()))
 }
 
-/// The open findings of the tenant, and those of its whole server.
+/// The open findings about the tenant, plus the server-wide findings of the tenant's group.
 fn findings<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'a Finding> {
     state.findings.values().filter(|finding| {
         let concerns_it = match &finding.tenant {
@@ -96,8 +96,8 @@ fn failure(finding: &Finding) -> Observation {
     (Outcome::Failed, format!("finding {} ({}) {subject}", finding.id, finding.rule))
 }
 
-/// Checks that TLS is required. The evidence comes from the isolation check, which reads the HBA rules, the TLS
-/// settings and the sessions, and from the login probe, which connects with TLS.
+/// Checks that TLS is required. The evidence has two sources. The isolation check reads the HBA rules, the TLS
+/// settings and the sessions. The login probe connects with TLS.
 fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
     let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak, Rule::OpenServer];
     let unchecked = not_checked(state, &tenant.placement.group);
@@ -205,6 +205,7 @@ fn drill(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
         0 => AGE_MAX_MS,
         every_ms => AGE_MAX_MS.min(2 * every_ms),
     };
+    // `age` completes the sentence: "It is 3 days old, and the limit is ...".
     age("the last drill passed. It", drill.at, limit_ms, now)
 }
 
@@ -288,7 +289,8 @@ fn database_audit(state: &State, tenant: &Tenant, seen: Observed<'_>) -> Vec<Obs
     all
 }
 
-/// Reeve reports who had access. The auditor judges whether that access was justified.
+/// Passes if the audit log covers the whole period. Reeve only reports which principals had access; the auditor
+/// decides whether that access was justified.
 fn access_record(log: &AccessLog, accesses: &[Access]) -> Observation {
     if let Some(why) = &log.incomplete {
         return (Outcome::NotChecked, why.clone());

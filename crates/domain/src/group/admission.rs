@@ -1,4 +1,5 @@
-//! Which tenants may connect to a group, and from where. Every member renders its HBA rules from this.
+//! Computes a group's admission: the list of tenants that may connect to the group, with their allowed addresses.
+//! Every member renders its HBA rules from this list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::values::{Cidr, Name};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TenantAdmission<'a> {
     pub tenant: &'a TenantId,
-    /// Empty: the agent's default.
+    /// If empty, the agent uses its default allowlist.
     pub allowlist: &'a [Cidr],
-    /// Its services may not connect.
+    /// The tenant's services may not connect.
     pub blocked: bool,
-    /// A step is changing its allowlist, and may still reject the change.
+    /// A step is changing the tenant's allowlist, and may still reject the change.
     pub changing: bool,
 }
 
@@ -48,7 +49,7 @@ fn move_target(operation: &Operation) -> Option<&Name> {
     }
 }
 
-/// Whether a moving tenant has HBA rules on its target, and is not placed there yet.
+/// Whether a moving tenant has HBA rules on the target group, but is not placed on that group yet.
 fn has_rules_on_target(operation: &Operation) -> bool {
     let step = |goal| operation.step(goal).map(|step| step.state);
     matches!(step(Goal::OpenDoors), Some(StepState::Open | StepState::Done))
@@ -88,7 +89,7 @@ fn of_tenant<'a>(tenant: &'a Tenant, operations: &'a Operations) -> Option<Tenan
     has_rules.then_some(admission)
 }
 
-/// A number that changes whenever a group's admission does. It is the same on every node, and never 0.
+/// A number that changes whenever a group's admission changes. The number is the same on every node, and is never 0.
 pub fn version(state: &State, group: &Group) -> u64 {
     with_fence(hash(state, &group.name), group)
 }
@@ -102,7 +103,7 @@ fn with_fence(hash: u64, group: &Group) -> u64 {
     hash << 2 | u64::from(group.fenced) << 1 | 1
 }
 
-/// Caches [`version`]. A group's tenants are read again only after the HBA rules of one of them have changed.
+/// Caches [`version`]. A group's version is computed again only after the HBA rules of a tenant on that group change.
 #[derive(Default)]
 pub struct VersionCache {
     tenants: OrdMap<TenantId, Arc<Tenant>>,
@@ -111,7 +112,7 @@ pub struct VersionCache {
 }
 
 impl VersionCache {
-    /// The group's version in `state`, which may be older than the State of the previous call.
+    /// The group's admission version in `state`. It is fine to pass an older State than in the previous call.
     pub fn version(&mut self, state: &State, group: &Group) -> u64 {
         if !self.hashes.is_empty() {
             self.forget_changed(state);

@@ -1,4 +1,5 @@
-//! Encryption at rest: what agents detect, what operators attest, and which regions and tenants require it.
+//! Tracks encryption at rest. Agents detect whether their disks are encrypted, and operators can attest encryption
+//! that agents cannot detect. A region or a tenant can require encryption.
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -21,11 +22,12 @@ pub const RESOURCE_PREFIX: &str = "encryption/";
 #[serde(deny_unknown_fields)]
 pub struct Encryption {
     pub regions: OrdSet<Name>,
-    /// The tenants that require encryption. A deleted tenant stays, because its backups can still be restored.
+    /// The tenants that require encryption. A deleted tenant stays in this set, because its backups can still be
+    /// restored.
     pub tenants: OrdSet<TenantId>,
-    /// By member.
+    /// The attestations, by member name.
     pub attestations: OrdMap<Name, Attestation>,
-    /// Standbys that joined a group that requires encryption, and have not been found encrypted yet.
+    /// New standbys that are not yet known to be encrypted, although their group requires encryption.
     pub unproven: OrdSet<Name>,
 }
 
@@ -38,7 +40,7 @@ pub struct Attestation {
     pub evidence: String,
 }
 
-/// What an agent found out about its folders.
+/// An agent's report on whether its folders are encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -47,12 +49,12 @@ pub struct Report {
     pub scratch: Folder,
 }
 
-/// One folder's device.
+/// The encryption status of the device that holds one folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Folder {
     pub status: Status,
-    /// The device, or why it was not checked.
+    /// The device's name, or the reason why the folder was not checked.
     pub detail: String,
 }
 
@@ -72,11 +74,11 @@ pub enum Status {
 pub enum Order {
     /// Attests that a member is encrypted. `evidence: None` withdraws the attestation.
     Attest { member: Name, evidence: Option<String> },
-    /// Sets or lifts a requirement. `force` sets it even while the data is on unencrypted members.
+    /// Sets or lifts a requirement. With `force`, the requirement is set even while the data is on unencrypted members.
     Require { subject: Subject, required: bool, force: bool },
 }
 
-/// What requires encryption.
+/// The region or tenant that requires encryption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Subject {
@@ -85,7 +87,7 @@ pub enum Subject {
 }
 
 impl Encryption {
-    /// Whether nothing is set, in which case State omits this field.
+    /// Whether nothing is set. An empty `Encryption` is omitted when State is serialized.
     pub fn is_empty(&self) -> bool {
         *self == Encryption::default()
     }
@@ -102,7 +104,7 @@ impl Status {
         }
     }
 
-    /// Whether it meets a requirement.
+    /// Whether this status satisfies an encryption requirement.
     pub fn suffices(self) -> bool {
         self >= Status::Attested
     }
@@ -131,9 +133,9 @@ impl Order {
     }
 }
 
-/// A member's status: that of its worst folder, unless the member is attested.
+/// A member's status, which is the worst status among its folders. An attestation raises it to at least `Attested`.
 pub fn status(state: &State, member: &Member) -> Status {
-    // The folders of an external group's agent say nothing about the provider's disks.
+    // Ignore the report of an external group's agent: it describes the agent's own folders, not the provider's disks.
     let report = member.facts.encryption.as_ref();
     let report = report.filter(|_| member.facts.external.is_none());
     let detected =
@@ -154,7 +156,8 @@ pub(crate) fn is_required_at_home(state: &State, regions: &[Name]) -> bool {
     regions.first().is_some_and(|home| state.encryption.regions.contains(home))
 }
 
-/// Whether a group must be encrypted: for one of its members' regions, or for a tenant that it holds or is receiving.
+/// Whether a group must be encrypted. The requirement can come from the region of any member, or from a tenant that
+/// the group holds or is receiving.
 pub fn is_required_of(state: &State, group: &Group) -> bool {
     if state.encryption.regions.is_empty() && state.encryption.tenants.is_empty() {
         return false;
@@ -172,7 +175,8 @@ fn is_in_requiring_region(state: &State, group: &Group) -> bool {
     regions.any(|region| state.encryption.regions.contains(region))
 }
 
-/// Why a group may not receive data, if the data or one of the group's regions requires encryption.
+/// Why a group may not receive data. Returns a reason only if the group has a member that is neither encrypted nor
+/// attested, and either the data or one of the group's regions requires encryption.
 pub(crate) fn obstacle(state: &State, group: &Group, data_requires: bool) -> Option<String> {
     if !data_requires && !is_in_requiring_region(state, group) {
         return None;
@@ -194,7 +198,7 @@ fn gap(state: &State, group: &Group) -> Option<String> {
     (!lacking.is_empty()).then(|| lacking.join(", "))
 }
 
-/// What is wrong with a group that has tenants and does not meet a requirement.
+/// Names the members that violate an encryption requirement. `None` if the group complies or has no tenants.
 pub fn violation(state: &State, group: &Group) -> Option<String> {
     if state.databases_in(&group.name) == 0 || !is_required_of(state, group) {
         return None;
@@ -207,7 +211,8 @@ pub fn is_held_back(state: &State, group: &Group, member: &Name) -> bool {
     state.encryption.unproven.contains(member) && is_required_of(state, group)
 }
 
-/// An agent has joined with a token. It may be on another host than before, so its attestation is void.
+/// Records that an agent has joined with a token. The agent may be on a different host than before, so its attestation
+/// is removed.
 pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     state.encryption.attestations.remove(agent);
     if !is_new_standby {
@@ -219,8 +224,8 @@ pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     };
 }
 
-/// Admits the new standbys that are encrypted or need not be. An admitted standby is never held back again: it already
-/// has the data, so cutting it off would protect nothing.
+/// Admits each new standby that is encrypted, or whose group does not require encryption. An admitted standby is never
+/// held back again. It already has the data, so cutting it off would protect nothing.
 pub(crate) fn admit_standbys(state: &mut State) {
     for name in state.encryption.unproven.clone() {
         let must_wait = state.group_of_agent(&name).is_some_and(|group| {
@@ -285,7 +290,7 @@ fn require(state: &mut State, subject: Subject, required: bool, force: bool) -> 
         }
     };
     if required && !force {
-        // Check this requirement alone, so that a violation of another one does not cause a refusal.
+        // Check only the new requirement, so that a violation of some other requirement does not cause a refusal.
         let mut alone = next.clone();
         (alone.encryption.regions, alone.encryption.tenants) = match subject {
             Subject::Region(region) => (OrdSet::unit(region), OrdSet::new()),

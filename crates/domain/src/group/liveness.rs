@@ -22,7 +22,7 @@ pub struct HeartbeatSample {
     pub connections: u32,
     /// When the agent last completed a round of isolation checks.
     pub audited: Option<Stamp>,
-    /// The progress of its long-running steps.
+    /// The progress of the agent's long-running steps.
     pub progress: Vec<Progress>,
 }
 

@@ -55,7 +55,7 @@ pub struct Group {
     pub fenced: bool,
     pub primary: Name,
     pub members: Vec<Member>,
-    /// The most databases that it may hold.
+    /// The most databases that the group may hold.
     pub capacity: u32,
     pub modified: Revision,
 }
@@ -87,12 +87,12 @@ pub enum MemberStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Facts {
-    /// Shared with every resolution and event that names this instance.
+    /// The instance's addresses. Every resolution and event that names this instance shares this `Arc`.
     pub endpoints: Arc<[Endpoint]>,
     pub postgres_version: String,
     pub postgres_up: bool,
     pub system_identifier: String,
-    /// Schema channels whose folders on this member are invalid, and what is wrong. Not serialized while empty.
+    /// The schema channels whose folders on this member are invalid, each with its error. Not serialized while empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unusable_channels: BTreeMap<Name, String>,
     /// `None` for an agent that cannot fetch pushed schemas and does not list its folders.
@@ -104,7 +104,7 @@ pub struct Facts {
     /// The agent can create a database with an ICU locale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub icu_locales: bool,
-    /// `None` before cluster version 10, and until the agent has read it.
+    /// `None` before cluster version 10, and until the agent has found out which software is installed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub software: Option<updates::software::Software>,
     /// `None` before cluster version 10, and for an agent that does not check its devices.
@@ -122,7 +122,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Removes the fields that came with cluster version 9, which earlier releases cannot read.
+    /// Removes the fields that were added in cluster version 9 or later, because earlier releases cannot read them.
     pub fn remove_version_9_fields(&mut self) {
         self.schemas = None;
         self.config = None;
@@ -156,7 +156,7 @@ pub const CAPACITY_DEFAULT: u32 = 2000;
 pub const ENDPOINTS_MAX: usize = 16;
 
 impl Group {
-    /// The major version of its primary's PostgreSQL, once the agent has reported it.
+    /// The major version of PostgreSQL on the primary, once the agent has reported it.
     pub fn major_version(&self) -> Option<u32> {
         let version = &self.primary_member()?.facts.postgres_version;
         version.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
@@ -179,7 +179,7 @@ impl Group {
         self.primary_member().into_iter().chain(standbys)
     }
 
-    /// Refuses a report that only the primary may make.
+    /// Refuses unless `agent` is the group's primary. Used for reports that only the primary may send.
     pub(crate) fn check_primary(&self, state: &State, agent: &Name) -> Result<(), Refusal> {
         match state.is_primary(self, agent) {
             true => Ok(()),
@@ -187,7 +187,7 @@ impl Group {
         }
     }
 
-    /// Whether this agent is one of its members.
+    /// Whether this agent is a member of the group.
     pub fn has_member(&self, agent: &Name) -> bool {
         self.members.iter().any(|m| m.name == *agent)
     }
@@ -325,7 +325,7 @@ pub fn fence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     })
 }
 
-/// Lifts the fence at the present epoch.
+/// Lifts the fence, without changing the epoch.
 pub fn unfence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     let change = edit(state, name, |group| std::mem::replace(&mut group.fenced, false))?;
     if change.happened {

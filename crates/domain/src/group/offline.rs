@@ -1,4 +1,5 @@
-//! Groups whose site keeps working while it is cut off from the registry, and the services at each site.
+//! Offline sites. A site is a group together with the services that run next to it. An offline site keeps working for
+//! a limited time while it is cut off from the registry.
 
 use std::collections::BTreeSet;
 
@@ -14,22 +15,23 @@ pub const LIMIT_MS_MAX: u64 = 30 * 86_400_000;
 /// The most services that one site may have.
 pub const SERVICES_MAX: usize = 100;
 
-/// What keeps working without the registry.
+/// The settings of one group's offline site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Site {
     /// How long the site keeps working without the registry.
     pub limit_ms: u64,
-    /// The services at the site. They may save the addresses and passwords of the group's tenants in their scope.
+    /// The services at the site. A service may save a tenant's address and password if the tenant is on this group and
+    /// within the service's scope.
     pub services: BTreeSet<Name>,
 }
 
-/// Replaces a group's setting.
+/// Replaces a group's offline settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
     pub group: Name,
-    /// `None` turns it off.
+    /// `None` turns offline operation off.
     pub site: Option<Site>,
 }
 
@@ -44,7 +46,7 @@ impl Set {
     }
 }
 
-/// Stores the setting, or removes it.
+/// Stores or removes a group's offline settings.
 pub fn set(state: &mut State, order: Set) -> Result<Change, Refusal> {
     state.group(&order.group)?;
     if state.offline_sites.get(&order.group) == order.site.as_ref() {

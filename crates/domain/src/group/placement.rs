@@ -116,7 +116,7 @@ pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&
     }
 }
 
-/// Whether an existing tenant may be put on another group. The error says why not.
+/// Checks that an existing tenant may be put on the group `name`. The error gives the reason for a refusal.
 pub fn check_fits(state: &State, tenant: &Tenant, name: &Name) -> Result<(), String> {
     let group = state.group(name).map_err(|refusal| refusal.to_string())?;
     if *name == tenant.placement.group {
@@ -167,10 +167,10 @@ fn channel_needs(state: &State, channel: &Name) -> impl Iterator<Item = Feature>
 
 /// Why an agent cannot apply a schema.
 enum SchemaGap<'a> {
-    /// The channel is pushed, and the agent's release cannot fetch it.
+    /// The channel was pushed to the registry, and the agent is too old to fetch it.
     CannotFetch,
     UnusableFolder(&'a str),
-    /// The agent's schema folder has versions only up to this one.
+    /// The agent's schema folder lacks the target version. The value is the folder's newest version.
     OldFolder(u32),
     NoFolder,
 }
@@ -182,7 +182,7 @@ fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32
     if let Some(why) = facts.unusable_channels.get(channel) {
         return Some(SchemaGap::UnusableFolder(why));
     }
-    // An agent that does not list its folders is assumed to have this one.
+    // An agent that does not list its folders is assumed to have the channel's folder.
     match facts.schemas.as_ref()?.folders.get(channel) {
         None => Some(SchemaGap::NoFolder),
         Some(newest) => (*newest < target).then_some(SchemaGap::OldFolder(*newest)),
@@ -190,7 +190,8 @@ fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32
 }
 
 impl SchemaGap<'_> {
-    /// A lower rank is closer to fitting. When no group fits, the refusal describes the agent with the lowest rank.
+    /// The lower the rank, the closer the agent is to being able to apply the schema. When no group fits, the refusal
+    /// describes the agent with the lowest rank.
     fn rank(&self) -> u8 {
         match self {
             SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,
@@ -223,24 +224,24 @@ impl SchemaGap<'_> {
     }
 }
 
-/// What keeps a new database out of a group.
+/// Why a group cannot take a new database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlacementObstacle {
     Fenced,
     NoPrimary,
     Cordoned,
-    /// The agent of its primary sends no heartbeats, so its last status may be wrong.
+    /// The primary's agent sends no heartbeats, so its last reported status may be out of date.
     Silent,
-    /// Its primary has not reported that PostgreSQL is up, or has reported that it is down.
+    /// The primary's agent has not reported yet, or has reported that PostgreSQL is down.
     NotReady(MemberStatus),
-    /// It is at its capacity.
+    /// The group is at its capacity.
     Full(u32),
     Short(crate::group::usage::shortage::Shortage),
-    /// It is dedicated to another tenant.
+    /// The group is dedicated to another tenant.
     Dedicated,
-    /// The tenant needs a dedicated group, and this one has tenants.
+    /// The tenant needs a dedicated group, and this group already has tenants.
     NotEmpty,
-    /// Its server is about to be replaced by the restored server of a lost group.
+    /// The group's server is about to be replaced by the restored server of a lost group.
     Reserved,
 }
 

@@ -1,7 +1,9 @@
-//! Tracks a store that is a copy of another: which group copies what, how far the copy lags, and how it takes over.
+//! Tracks a backup store that is a copy of another store, the original. This module divides the copying among the
+//! groups, measures the copy's lag, and replaces a removed original with its copy.
 //!
-//! The primaries' agents do the copying and report here. The catalog names the original store, except for a backup
-//! that a restore wrote to the copy while the original was down.
+//! The primaries' agents do the copying and report their progress. A backup's catalog entry names the original store,
+//! even after the backup is copied. The exception is a backup that a restore wrote to the copy while the original was
+//! down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +19,14 @@ use crate::values::Name;
 
 /// A copy that lags by more than this raises an alert.
 pub const LAG_MAX_MS: u64 = 30 * 60_000;
-/// The most backups that a primary is asked to copy in one round, and so the most in one report.
+/// The most backups that a primary is asked to copy in one round. This also limits the size of a report.
 pub const BATCH_MAX: usize = 100;
 /// How many already copied backups one order asks the agent to spot-check.
 const SAMPLES: usize = 16;
-/// Progress of a WAL archive's copy is written to the log no more often than this.
+/// The minimum interval between Raft log entries that record progress in copying a WAL archive.
 const REFRESH_MS: u64 = 4 * 60_000;
 
-/// What is known of a store that is a copy.
+/// The progress of copying to one store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoreCopy {
@@ -51,7 +53,7 @@ pub struct Report {
     pub error: Option<String>,
 }
 
-/// What a round achieved.
+/// The result of one round of copying.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Round {
@@ -67,7 +69,7 @@ pub enum Round {
     },
 }
 
-/// What one primary should copy next.
+/// The backups and WAL archives that one primary should copy next.
 #[derive(Debug)]
 pub struct Order<'a> {
     pub original: &'a Store,
@@ -91,18 +93,18 @@ pub struct Lag {
     pub error: Option<String>,
 }
 
-/// The store that gets a copy of this one.
+/// The store that is the copy of `original`.
 pub fn copy_of<'a>(state: &'a State, original: &Name) -> Option<&'a Store> {
     let (name, _) = state.store_copies.iter().find(|(_, copy)| copy.of == *original)?;
     state.backup_stores.get(name)
 }
 
-/// The store of which this one is a copy.
+/// The original store that `copy` is copied from.
 pub fn original_of<'a>(state: &'a State, copy: &Name) -> Option<&'a Store> {
     state.backup_stores.get(&state.store_copies.get(copy)?.of)
 }
 
-/// An agent's work, for each copy in its region. Only a primary has any.
+/// An agent's copying orders, one for each copy in the agent's region. Only a primary gets orders.
 pub fn orders<'a>(state: &'a State, agent: &Name, now: Stamp) -> Vec<Order<'a>> {
     let order = |share: Share<'a>| {
         let (copied, mut backups): (Vec<&Backup>, Vec<&Backup>) =
@@ -151,7 +153,8 @@ pub fn lag(state: &State, copy: &Store, now: Stamp) -> Option<Lag> {
     })
 }
 
-/// The newest backup in the copy, if it must be kept past its expiry because no unexpired backup has been copied yet.
+/// Returns the newest copied backup if there are unexpired backups but none has been copied yet. The returned backup
+/// must be kept past its expiry, so that the copy still has a usable backup.
 pub(crate) fn last_in_copy<'a, R>(reviewed: &[(&'a Backup, Option<R>)]) -> Option<&'a Backup> {
     let usable = || reviewed.iter().filter(|(backup, _)| backup.protects());
     let mut kept = usable().filter(|(_, reason)| reason.is_some()).peekable();
@@ -225,8 +228,8 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
     Ok(Change::of(format!("{RESOURCE_PREFIX}store/{}/copy", report.store)))
 }
 
-/// Validates `copy_of`, and returns the original of the store that `order` adds, if that store is a copy. An existing
-/// store cannot change between being a copy and being an original.
+/// Validates `order.copy_of`. If the store being added is a copy, returns its original. An existing store cannot
+/// change from a copy to an original, or the reverse.
 pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Option<&'a Store>, Refusal> {
     let refuse = |why: String| Err(Refusal::field("copy_of", why));
     let original = match (state.backup_stores.contains_key(&order.name), &order.copy_of) {
@@ -253,7 +256,7 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
                 let why = format!("is that of store {}; a copy needs a place of its own", same.name);
                 return Err(Refusal::field("url", why));
             }
-            // An old agent would neither copy, nor delete expired backups from the copy.
+            // An old agent would not copy backups, and would not delete expired backups from the copy.
             let groups = state.groups.values().filter(|g| g.region == order.region && !g.fenced);
             let mut members = groups.flat_map(|group| &group.members);
             if let Some(old) = members.find(|member| !store::check::is_capable(member)) {
@@ -266,6 +269,7 @@ pub(crate) fn validate<'a>(state: &'a State, order: &store::Add) -> Result<Optio
         }
     };
     if original.is_some() && order.pitr_days.is_some() {
+        // A copy inherits its point-in-time window, so the user must set `pitr_days` on the original store.
         let why = "a copy has the window of its original; change that one";
         return Err(Refusal::field("pitr_days", why));
     }
@@ -289,7 +293,8 @@ pub(crate) fn added(state: &mut State, store: &Store, original: Option<Name>) {
     }
 }
 
-/// Handles the removal of a store. If it has a copy, the copy replaces it, with whatever has been copied so far.
+/// Handles the removal of a store. If the store has a copy, the copy takes the store's place. The backups and WAL
+/// archives that were already copied are reassigned to the copy.
 pub(crate) fn removed(state: &mut State, store: &Store) {
     if let Some(progress) = state.store_copies.remove(&store.name) {
         forget_copied(state, &progress.of);

@@ -30,13 +30,14 @@ pub struct Store {
     /// `file:///a/folder` or `s3://bucket/prefix`.
     pub url: String,
     pub s3: Option<S3>,
-    /// 0: WAL is not archived here.
+    /// The point-in-time recovery window, in days. 0 means that WAL is not archived in this store.
     pub pitr_days: u32,
     pub added: Stamp,
     /// The revision at which the store was first added. A region's new backups go to its most recently added store.
     pub revision: Revision,
-    /// The store has held backups, so it should still hold tenants' keys. Adding the store again resets this, for the
-    /// case that its folder was emptied.
+    /// Whether the store has ever held backups. If so, it should still hold the tenants' backup keys, and an empty
+    /// folder means that the store is not mounted. If the folder was really emptied, adding the store again resets
+    /// this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_held_backups: bool,
 }
@@ -76,7 +77,8 @@ pub struct Add {
 #[serde(deny_unknown_fields)]
 pub struct Remove {
     pub name: Name,
-    /// Remove it even if it holds backups. They leave the catalog unless the store's copy has them.
+    /// Remove the store even if it holds backups. Those backups are dropped from the catalog, unless the store's copy
+    /// has them.
     pub force: bool,
 }
 
@@ -86,7 +88,8 @@ pub fn current<'a>(state: &'a State, region: &Name) -> Option<&'a Store> {
     here.filter(|store| !state.store_copies.contains_key(&store.name)).max_by_key(|store| store.revision)
 }
 
-/// The store whose point-in-time window this command would shorten, by changing or by superseding that store.
+/// The store whose point-in-time window `order` would shorten. An order can do that by changing the store's settings,
+/// or by adding a store with a shorter window that becomes the region's current store.
 pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
     let (store, days) = match state.backup_stores.get(&order.name) {
         Some(known) => (known, order.pitr_days?),
@@ -96,7 +99,8 @@ pub fn shortened_by<'a>(state: &'a State, order: &Add) -> Option<&'a Store> {
     (days < store.pitr_days).then_some(store)
 }
 
-/// The store for a tenant's next backup: that of the region it is in, or else of another region that it allows.
+/// The store for a tenant's next backup. Prefers the region that the tenant is in, and falls back to the tenant's
+/// other allowed regions.
 pub fn for_tenant<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Store> {
     let group = state.groups.get(&tenant.placement.group);
     let own = group.map(|g| &g.region).filter(|r| tenant.regions.contains(r));
@@ -130,7 +134,7 @@ pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Re
     Ok(change)
 }
 
-/// The store as it would be added, and the one of which it would be a copy.
+/// Validates `order`. Returns the store that would be added and, if that store is a copy, the name of its original.
 pub(super) fn validate(state: &State, at: Stamp, order: Add) -> Result<(Store, Option<Name>), Refusal> {
     if !state.regions.contains_key(&order.region) {
         return Err(Refusal::RegionUnknown(order.region));
@@ -173,6 +177,7 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         let why = format!("operation {} is using it; wait for that, or cancel it", operation.id);
         return Err(Refusal::field("store", why));
     }
+    // With `--force`, the copy replaces the store, and anything that is not yet copied is dropped from the catalog.
     if let Some(copy) = copy::copy_of(state, name).filter(|_| !order.force) {
         let why = format!(
             "store {} is its copy; use --force to let that take its place, with what has been copied so far",

@@ -1,7 +1,8 @@
-//! Remembers where a deleted tenant's database was, for as long as a WAL archive holds it.
+//! Remembers which groups a deleted tenant's database was on, for as long as a WAL archive holds the database. The
+//! period that the database spent on one group is called a stay.
 //!
-//! The archive holds the database under the id that the tenant had. A backup that is made from there is stored under
-//! that id too, and is listed with the tenant's other backups.
+//! The archive holds the database under the id that the tenant had at the time. A backup that is made from the archive
+//! is stored under that id too, and is listed with the tenant's other backups.
 
 use crate::backup::restore::window::{self, Part, Stay};
 use crate::backup::take::Take;
@@ -30,13 +31,14 @@ pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
     found.map_or(id, |(current, _)| current)
 }
 
-/// Adds the stays of a tenant that is about to be removed to its catalog.
+/// Adds a tenant's stays to its backup catalog, just before the tenant is removed.
 pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
     // The restore window must end before DROP DATABASE. Replay can stop only at a commit, and DROP DATABASE removes the
     // files before it commits. So the window ends before an earlier commit: the one that disables the tenant's logins.
     let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
     let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
-    // A tenant that is given up with its lost group is not dropped, and is in the archive up to its end.
+    // If a tenant is abandoned because its group is lost, its database is never dropped. The tenant can then be
+    // restored up to the end of the archive.
     let is_lost = state.groups.get(&tenant.placement.group).is_some_and(|group| group.fenced);
     let cut_off = cut_off.or((is_lost && tenant.has_database()).then_some(state.clock));
     let Some(cut_off) = cut_off.filter(|_| state.cluster.version >= version::RELEASE_0_2) else {
@@ -61,7 +63,7 @@ pub(crate) fn is_archived(state: &State, stay: &Stay) -> bool {
     is_awaited || !stay.parts(state, state.clock).is_empty()
 }
 
-/// Forgets the deleted tenants that were remembered only for a WAL archive that no longer holds them.
+/// Forgets each deleted tenant that was remembered only because a WAL archive held it, once no archive does.
 pub(crate) fn forget_expired(state: &mut State) {
     let expired = state.backups.iter().filter(|(id, catalog)| {
         !catalog.former.is_empty()

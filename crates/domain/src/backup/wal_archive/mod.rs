@@ -1,7 +1,8 @@
 //! Each group's WAL archives: which archive its primary should write, and the contents that the primary reports.
 //!
-//! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store,
-//! when the WAL key is replaced, and after a forced failover, because the new primary may reuse a timeline number.
+//! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store, or
+//! when the WAL key is replaced. It also begins a new archive after a forced failover, because the new primary may
+//! reuse a timeline number.
 
 pub mod deleted_tenants;
 
@@ -36,7 +37,7 @@ pub struct ArchiveRef {
     pub system_identifier: u64,
     /// The epoch of the last forced failover before the archive began; 0 if there was none.
     pub epoch: Epoch,
-    /// The number of the key that its passphrase is derived from; 0 for the cluster's first key.
+    /// The number of the WAL key that the archive's passphrase is derived from; 0 for the cluster's first key.
     #[serde(default, skip_serializing_if = "is_first_key")]
     pub wal_key: u64,
 }
@@ -50,24 +51,24 @@ fn is_first_key(wal_key: &u64) -> bool {
 #[serde(deny_unknown_fields)]
 pub struct Archive {
     pub at: ArchiveRef,
-    /// Once it is no longer written, it is deleted after this many days.
+    /// How many days the archive is kept after the group stops writing to it.
     pub keep_days: u32,
-    /// `None` until it has been listed.
+    /// `None` until the agent has listed the archive's contents.
     pub contents: Option<Contents>,
     /// Why WAL or a base backup cannot be archived.
     pub error: Option<String>,
     pub reported: Stamp,
 }
 
-/// What a listing of an archive shows.
+/// An archive's contents, as the agent listed them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contents {
-    /// Oldest first. Each begins with a base backup, and has every WAL segment.
+    /// The restorable ranges, oldest first. Each range begins with a base backup, and has no gap in its WAL.
     pub ranges: Vec<Range>,
     /// The last range reaches the newest segment.
     pub is_growing: bool,
-    /// The newest segment that should be there and is not.
+    /// The newest WAL segment that is missing from the archive.
     pub missing: Option<String>,
 }
 
@@ -88,12 +89,12 @@ pub struct Report {
     pub news: News,
 }
 
-/// What a report says about an archive.
+/// The body of a report about an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum News {
     Status {
-        /// `None`: as reported before.
+        /// `None` keeps the previously reported contents.
         contents: Option<Contents>,
         error: Option<String>,
     },
@@ -101,7 +102,7 @@ pub enum News {
 }
 
 impl ArchiveRef {
-    /// Its folder below `instances/` in the store.
+    /// The archive's folder below `instances/` in the store.
     pub fn folder(&self) -> String {
         let name = format!("{}.{}.{}", self.group, self.system_identifier, self.epoch.0);
         match self.wal_key {
@@ -111,29 +112,29 @@ impl ArchiveRef {
     }
 }
 
-/// The number of the WAL key of the archive in this folder.
+/// Parses the WAL key's number from the name of an archive's folder.
 pub fn wal_key_of(folder: &str) -> u64 {
     let last = folder.rsplit('.').next().and_then(|last| last.split_once('-'));
     last.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
 }
 
-/// The purpose string for deriving the passphrase of the archive in this folder from its WAL key.
+/// The purpose string that is used to derive an archive's passphrase from the WAL key. `folder` names the archive.
 pub fn passphrase_purpose(folder: &str) -> String {
     format!("wal_archive/{folder}")
 }
 
 impl Archive {
-    /// What can be restored, as last reported.
+    /// The restorable time ranges, as last reported.
     pub fn ranges(&self) -> &[Range] {
         self.contents.as_ref().map_or(&[], |contents| &contents.ranges)
     }
 
-    /// Whether WAL was arriving when it was last reported.
+    /// Whether WAL was arriving in the archive at the time of the last report.
     pub(crate) fn was_growing(&self) -> bool {
         self.error.is_none() && self.has_open_end()
     }
 
-    /// Whether its last range reached the newest segment when it was last reported.
+    /// Whether the archive's last range reached the newest segment at the time of the last report.
     pub(super) fn has_open_end(&self) -> bool {
         self.contents.as_ref().is_some_and(|contents| contents.is_growing)
     }
@@ -147,7 +148,7 @@ impl Archive {
         }
         let later = of(state, &self.at.group).iter().skip_while(|other| other.at != self.at);
         let succeeded = later.skip(1).filter_map(|other| Some(other.ranges().first()?.from));
-        // What a replaced primary archived after a forced failover is not the group's history.
+        // WAL that the old primary archived after a forced failover is not part of the group's history.
         let history = state.replication.get(&self.at.group).into_iter().flat_map(|r| &r.history);
         let forced = history.filter(|p| p.cause == Cause::Forced && p.epoch > self.at.epoch);
         succeeded.chain(forced.map(|p| p.began)).chain([now]).min()
@@ -159,7 +160,7 @@ impl Archive {
         is_later && self.has_open_end() && self.is_reported_on(state)
     }
 
-    /// Whether every commit so far is in it, or can be sent there at once.
+    /// Whether every commit so far is in the archive, or can be archived at once.
     pub fn is_up_to_date(&self, state: &State, now: Stamp) -> bool {
         self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
     }
@@ -178,12 +179,12 @@ pub fn of<'a>(state: &'a State, group: &Name) -> &'a [Archive] {
     state.wal_archives.get(group).map_or(&[], Vec::as_slice)
 }
 
-/// What is known of one archive.
+/// Looks up the last reported state of one archive.
 pub fn find<'a>(state: &'a State, at: &ArchiveRef) -> Option<&'a Archive> {
     of(state, &at.group).iter().find(|archive| archive.at == *at)
 }
 
-/// The archive that a group's primary should write. `None` if its region archives no WAL, or it is external.
+/// The archive that a group's primary should write. `None` if the group is external, or if its region archives no WAL.
 pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<ArchiveRef> {
     let history = state.replication.get(&group.name).into_iter().flat_map(|r| &r.history);
     let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
@@ -218,7 +219,8 @@ pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Ar
     former.find(|archive| now.millis_since(archive.reported) > u64::from(archive.keep_days) * DAY_MS)
 }
 
-/// Whether a report is worth a Raft log entry. A report that shows only growth is not, until `REFRESH_MS` has passed.
+/// Whether a report is worth a Raft log entry. If the archive has only grown, returns false until `REFRESH_MS` has
+/// passed since the last recorded report.
 pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
     let newest = of(state, &report.archive.group).last();
     let News::Status { contents, error } = &report.news else {
@@ -256,7 +258,8 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
         News::Status { contents, .. }
             if wanted(state, group, report.archive.system_identifier).as_ref() != Some(&report.archive) =>
         {
-            // For an archive that is no longer written, accept only the final report, which gives its end.
+            // For an archive that is no longer written, accept only the final report, which gives the archive's end
+            // time.
             let is_last = state.cluster.version >= version::RELEASE_0_3
                 && contents.as_ref().is_some_and(|contents| !contents.is_growing);
             match position.zip(known).filter(|(_, known)| is_last && known.has_open_end()) {

@@ -1,12 +1,12 @@
-//! Counts the envelopes (encrypted secrets of type `Sealed`) in a value. It walks the value with a serde serializer, so
-//! that a newly added secret field is found without a change here.
+//! Counts the envelopes (encrypted secrets of type `Sealed`) in a value. The counter walks the value as a serde
+//! serializer, so it finds a newly added secret field without any change to this module.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::ser::{self, Serialize};
 
-/// How many envelopes in `value` each key encrypts, by key id.
+/// Counts the envelopes in `value`, grouped by the id of the key that encrypts them.
 pub fn count(value: &impl Serialize) -> BTreeMap<String, u64> {
     let mut counter = Counter::default();
     // None of this crate's `Serialize` implementations can fail.

@@ -33,21 +33,22 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can work with a key ring.
 pub const CAPABILITY: &str = "keys";
-/// The resource of every change of keys in the audit log.
+/// The resource name that the audit log uses for every key change.
 pub const RESOURCE: &str = "keys";
-/// The most keys in a ring. It must stay small, because each tenant's key object in a backup store holds a copy of it.
+/// The most keys in a ring. The ring must stay small, because each tenant's key object in a backup store holds a copy
+/// of the ring.
 pub const KEYS_MAX: usize = 100;
 /// The shortest interval of scheduled rotation.
 pub const EVERY_MS_MIN: u64 = 60_000;
 
-/// The key ring, and how far its last change has come.
+/// The key ring, and the progress of its last change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Keys {
     /// The generation of the last ring that was staged, even if it was cancelled.
     pub generation: u64,
     pub ring: Option<Arc<Ring>>,
-    /// Takes effect when every node has opened it.
+    /// The staged ring. It takes effect once every node has opened it.
     pub pending: Option<Arc<Ring>>,
     /// When each key left the ring, by id.
     pub retired: BTreeMap<String, Stamp>,
@@ -56,31 +57,32 @@ pub struct Keys {
     pub schedule: Option<Schedule>,
 }
 
-/// What a node has done with the ring.
+/// A node's progress in adopting the ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeReport {
-    /// The generation of the pending ring that the node has opened, through that ring's provider, and saved.
+    /// The generation of the pending ring that the node has opened and saved. The node opens the pending ring with
+    /// that ring's own provider, which may differ from the current provider.
     pub staged: u64,
     /// The generation that the node encrypts with. The node's own data key is encrypted with this generation too.
     pub active: u64,
     /// Why the node cannot proceed. Empty if there is no error.
     pub error: String,
-    /// A leftover file with keys in plain text that the node did not remove. Empty if there is none.
+    /// A plain-text key file that the node did not remove. Empty if there is no such file.
     pub key_file: String,
 }
 
-/// What a backup store holds.
+/// A backup store's progress in adopting the ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoreReport {
-    /// Distinguishes the store from a later one of the same name.
+    /// Distinguishes the store from a later store with the same name.
     pub store_revision: Revision,
     /// All key objects in the store are encrypted with this generation of the ring.
     pub generation: u64,
-    /// The newest WAL key that the store holds. New archives in the store never use a newer one.
+    /// The newest WAL key that the store holds. New archives in the store never use a newer key.
     pub wal_key: u64,
-    /// Key objects that are damaged or another cluster's.
+    /// The number of key objects that are damaged or belong to another cluster.
     pub unreadable: u32,
     /// Why the last attempt failed. Empty if it succeeded.
     pub error: String,
@@ -91,7 +93,7 @@ pub struct StoreReport {
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
     pub every_ms: u64,
-    /// When it was set.
+    /// When the schedule was set.
     pub since: Stamp,
 }
 
@@ -128,11 +130,11 @@ pub enum Order {
         unreadable: u32,
         error: String,
     },
-    /// 0 turns it off.
+    /// Sets the interval of scheduled rotation. 0 turns scheduled rotation off.
     SetSchedule {
         every_ms: u64,
     },
-    /// Reports that a node's provider fails to open the ring. An empty error means that it works again.
+    /// Reports that a node's provider fails to open the ring. An empty error means that the provider works again.
     ReportProvider {
         node: NodeId,
         error: String,
@@ -254,8 +256,8 @@ fn change_if(happened: bool) -> Change {
     }
 }
 
-/// Refuses a command that carries a secret encrypted with a key that is retired or being retired. Nothing could decrypt
-/// that secret later.
+/// Refuses a command if any of its secrets is encrypted with a key that is retired or being retired. Nothing could
+/// decrypt such a secret later.
 pub(crate) fn check(state: &State, command: &Command) -> Result<(), Refusal> {
     if state.keys.retired.is_empty() && state.keys.pending.is_none() {
         return Ok(());
@@ -283,7 +285,7 @@ pub fn is_capable(member: &Member) -> bool {
     member.facts.steps.contains(CAPABILITY)
 }
 
-/// Refuses if no new ring can be staged now, regardless of its content.
+/// Checks that a new ring can be staged now. Refuses if another change is pending, or if an agent is too old.
 pub fn check_idle(state: &State) -> Result<(), Refusal> {
     if state.keys.pending.is_some() {
         let why =
@@ -314,6 +316,8 @@ fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
         Some(old) => (old.provider.clone(), old.recovery.is_some()),
         None => (Provider::first_file(&ring.first), false),
     };
+    // The operator's offline copy of `root.key` cannot open a ring that another provider protects. So the provider
+    // may change only if both the old and the new ring have a recovery key.
     if ring.provider != provider && !(had_recovery && ring.recovery.is_some()) {
         return refused(
             "the root.key in your safe will not open what is written with another provider; first create a \
@@ -371,7 +375,7 @@ fn activate(state: &mut State, at: Stamp, generation: u64) {
     state.keys.stores = reports.collect();
     state.keys.pending = None;
     state.keys.ring = Some(ring);
-    // A group's signed record holds the ring, and is sent to its agents again.
+    // A group's signed record holds the ring. Mark every group as modified, so that its agents get a new record.
     for mut group in state.groups.clone().values().cloned() {
         group.modified = state.revision.next();
         state.groups.insert(group.name.clone(), group);
@@ -425,7 +429,8 @@ fn set_schedule(state: &mut State, at: Stamp, every_ms: u64) -> Result<(), Refus
     Ok(())
 }
 
-/// When the root key is next rotated. The first key has no creation time, so its age counts from the schedule's start.
+/// When the root key is next rotated. The cluster's first key has no creation time, so its age is measured from when
+/// the schedule was set.
 pub fn next_rotation(state: &State) -> Option<Stamp> {
     let schedule = state.keys.schedule?;
     let current = state.keys.ring.as_ref().and_then(|ring| ring.current(Kind::Root));

@@ -1,4 +1,4 @@
-//! What still needs each key, and what a change of keys still waits for.
+//! Lists the remaining uses of each key, and the work that a key change is still waiting for.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ pub fn keys(state: &State) -> Vec<KeyInfo> {
     }
 }
 
-/// Each key with what needs it. A key that nothing needs can be retired. This reads all of State.
+/// Each key, with a list of its remaining uses. A key with no uses can be retired. This reads all of State.
 pub fn all(state: &State) -> Vec<(KeyInfo, Vec<String>)> {
     with_secrets(state, &secrets(state))
 }
 
-/// How many secrets in State each root key encrypts.
+/// Counts the secrets in State, grouped by the root key that encrypts them.
 pub fn secrets(state: &State) -> BTreeMap<String, u64> {
-    // These are large and hold no secret.
+    // Skip three fields that are large and hold no secrets.
     envelopes::count(&State {
         requests: Default::default(),
         claims: Default::default(),
@@ -97,7 +97,7 @@ fn of(
     needs
 }
 
-/// What the last change of keys still waits for. Empty: it is complete.
+/// The work that the last key change is still waiting for. Empty if the change is complete.
 pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String> {
     let because = |what: String, error: &str| match error.is_empty() {
         true => what,
@@ -137,7 +137,7 @@ pub fn waiting_for(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<String
     waits
 }
 
-/// The files with keys in plain text that an operator must remove from nodes.
+/// The plain-text key files that an operator must remove from nodes.
 pub fn key_files(state: &State) -> Vec<String> {
     reported_files(state).filter(|file| !file.ends_with(STILL_NEEDED)).collect()
 }
@@ -153,7 +153,8 @@ fn reported_files(state: &State) -> impl Iterator<Item = String> + '_ {
     left.map(|(id, report)| format!("node {id}: {}", report.key_file))
 }
 
-/// The pending work that raises an alert if it persists. Secrets are left out, because counting them is slow.
+/// The pending work that raises an alert if it persists. Secrets that await re-encryption are left out, because
+/// counting them is slow.
 pub fn overdue(state: &State, now: Stamp) -> Vec<String> {
     let waits = waiting_for(state, &BTreeMap::new()).into_iter();
     let due = next_rotation(state).filter(|due| *due <= now);

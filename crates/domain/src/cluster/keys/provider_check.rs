@@ -10,7 +10,7 @@ pub fn failures(state: &State) -> Vec<String> {
     current.map(|(id, why)| format!("node {id} cannot open the key ring: {why}")).collect()
 }
 
-/// Returns whether anything changed.
+/// Records a node's error, or clears it if `error` is empty. Returns whether anything changed.
 pub(super) fn report(state: &mut State, node: NodeId, error: String) -> Result<bool, Refusal> {
     if !state.nodes.contains_key(&node) {
         return Err(Refusal::NodeNotFound(node.0));

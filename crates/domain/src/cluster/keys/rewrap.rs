@@ -15,14 +15,14 @@ use crate::tenant::Tenant;
 
 /// The most tenants in one command.
 pub const TENANTS_MAX: usize = 64;
-/// The size at which a command stops taking more of the secrets that are outside of tenants' rows.
+/// A batch of secrets from outside the tenants' rows is full once it reaches this many bytes.
 const OTHERS_BYTES_MAX: usize = 256 << 10;
 
 /// One batch of re-encrypted secrets, either from some tenants' rows or from the rest of State.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rewrap {
-    /// Empty: the secrets are those outside of tenants' rows.
+    /// The tenants that own the secrets. Empty if the secrets come from outside the tenants' rows.
     pub tenants: Vec<TenantId>,
     pub secrets: Vec<Rewrapped>,
 }
@@ -37,7 +37,7 @@ pub struct Rewrapped {
     pub sealed: Sealed,
 }
 
-/// Calls `visit` for each secret outside of tenants' rows. A new place for a secret in State needs a line here.
+/// Calls `visit` for each secret outside the tenants' rows. If you add a secret field to State, add it here too.
 fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
@@ -93,7 +93,8 @@ pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
     [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
 }
 
-/// The next batch to re-encrypt with the key `current`: the tenants after `after`, or else the other secrets.
+/// Plans the next batch to re-encrypt with the key `current`. The batch takes the tenants whose ids follow `after`.
+/// When none of those tenants needs re-encryption, it takes the secrets outside the tenants' rows.
 ///
 /// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
 pub fn plan(
@@ -133,7 +134,7 @@ pub fn plan(
     Rewrap { tenants, secrets }
 }
 
-/// Returns whether any secret was replaced. `revision` is that of the change.
+/// Applies a batch, and returns whether any secret was replaced. Changed tenants are marked as modified at `revision`.
 pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
     let by_place: BTreeMap<(Vec<u8>, String), &Sealed> = order
         .secrets
@@ -155,7 +156,7 @@ pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
         let credential = &mut tenant.credential;
         let replaced = [&mut credential.a, &mut credential.b, &mut tenant.audit_key].map(replace);
         if replaced.contains(&true) {
-            // The agent's signed record holds the passwords, so it must be sent again.
+            // The tenant's signed record holds the encrypted passwords, so the record must be sent to the agents again.
             tenant.modified = revision;
             state.tenants.insert(id.clone(), Arc::new(tenant));
             happened = true;

@@ -1,4 +1,4 @@
-//! The key ring as it is stored: the names of its keys in plain text, and the keys encrypted.
+//! The stored form of the key ring. The keys' names are in plain text, and the keys themselves are encrypted.
 
 use std::fmt;
 
@@ -8,11 +8,13 @@ use crate::ids::Stamp;
 
 const WAL_PREFIX: &str = "wal/";
 
-/// An encrypted key ring. It reveals no secret, so a copy is stored with everything that its keys encrypt.
+/// An encrypted key ring. The ring reveals no secret, so it is safe to store a copy alongside all data that its keys
+/// encrypt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ring {
-    /// The id of the cluster's first key, even after that is retired. It identifies the cluster that owns the ring.
+    /// The id of the cluster's first key, even after that key is retired. This id identifies the cluster that owns the
+    /// ring.
     pub first: String,
     pub generation: u64,
     pub provider: Provider,
@@ -20,7 +22,7 @@ pub struct Ring {
     pub former_files: Vec<FormerFile>,
     /// Oldest first.
     pub keys: Vec<KeyInfo>,
-    /// The key of `body`, encrypted by the provider.
+    /// The key that decrypts `body`. This key is itself encrypted by the provider.
     pub wrapped_key: String,
     pub recovery: Option<Recovery>,
     /// The keys, encrypted, in base64.
@@ -33,7 +35,7 @@ pub struct Ring {
 pub struct KeyInfo {
     pub id: String,
     pub kind: Kind,
-    /// The generation of the ring that introduced it; 0 for the cluster's first key.
+    /// The generation of the ring that introduced the key; 0 for the cluster's first key.
     pub generation: u64,
     pub created: Stamp,
 }
@@ -42,15 +44,15 @@ pub struct KeyInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Encrypts secrets and other keys. The first one is also the first WAL key.
+    /// Encrypts secrets and other keys. The first root key is also the first WAL key.
     Root,
-    /// The passphrases of WAL archives are derived from it.
+    /// The passphrases of WAL archives are derived from this key.
     Wal,
     /// Each tenant's later backup keys are derived from this key and the tenant's first backup key.
     Backup,
 }
 
-/// The key of a ring's body, encrypted for the recovery key.
+/// The key that decrypts a ring's body, encrypted so that the recovery key can decrypt it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
@@ -63,7 +65,7 @@ pub struct Recovery {
 #[serde(deny_unknown_fields)]
 pub struct FormerFile {
     pub id: String,
-    /// Empty: `keys.path`.
+    /// Empty means the path in the setting `keys.path`.
     pub path: String,
 }
 
@@ -72,18 +74,18 @@ pub struct FormerFile {
 #[serde(deny_unknown_fields, default)]
 pub struct Provider {
     pub kind: ProviderKind,
-    /// The id of the key in the file, the name of the transit key, or the ARN of the KMS key. Rings of release 0.2
-    /// may have a KMS key's id or alias.
+    /// The id of the key in the file, the name of Vault's transit key, or the ARN of the KMS key. A ring written by
+    /// release 0.2 may have the KMS key's id or alias instead of its ARN.
     pub key: String,
-    /// The path of the key file, of the file with Vault's token, secret id or JWT, or of the file with AWS's secret
-    /// access key. For the file provider, empty means the path in the setting `keys.path`.
+    /// The path of the file with the provider's secret. For Vault, the secret is a token, secret id or JWT. For AWS,
+    /// it is the secret access key. For the file provider, it is the key itself, and an empty path means `keys.path`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub secret_file: String,
     /// The address of Vault, or of a KMS other than Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path shares this field because older agents
-    /// would reject a new one.
+    /// would reject a new field.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -167,7 +169,7 @@ impl Ring {
         self.keys.iter().rfind(|key| key.kind == kind)
     }
 
-    /// The numbers of its WAL keys, oldest first.
+    /// The numbers of the ring's WAL keys, oldest first.
     pub fn wal_keys(&self) -> impl Iterator<Item = u64> + '_ {
         self.keys.iter().filter_map(KeyInfo::wal_number)
     }
@@ -199,17 +201,17 @@ impl ProviderKind {
 }
 
 impl Provider {
-    /// The file on the nodes with the CAs to trust, if the ring does not hold them itself.
+    /// The path of the file on each node that holds the CAs to trust. `None` unless `ca_pem` is a path.
     pub fn ca_file(&self) -> Option<&str> {
         Some(self.ca_pem.as_str()).filter(|text| text.starts_with('/') && !text.contains("-----BEGIN"))
     }
 
-    /// Whether it names a KMS key by an alias or by an alias's ARN.
+    /// Whether `key` names a KMS key by an alias or by an alias's ARN.
     pub fn is_kms_alias(&self) -> bool {
         self.kind == ProviderKind::AwsKms && (self.key.starts_with("alias/") || self.key.contains(":alias/"))
     }
 
-    /// The file that `keys.path` names, with the cluster's first key.
+    /// The provider that a cluster starts with: the file at `keys.path`, which holds the cluster's first key.
     pub fn first_file(id: &str) -> Provider {
         Provider { key: id.to_owned(), ..Provider::default() }
     }

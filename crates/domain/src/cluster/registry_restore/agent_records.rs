@@ -1,4 +1,4 @@
-//! Indexes agents' records by subject, keeping each agent's newest record for each.
+//! Indexes agents' records by subject (a tenant or a group). For each subject, it keeps each agent's newest record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use crate::cluster::agent_record::{Statement, StatementBody, Subject};
 use crate::ids::{Revision, TenantId};
 use crate::values::Name;
 
-/// Statements by their subject, the newest first.
+/// The records about each subject, newest first.
 pub(super) struct RecordsBySubject<'a> {
     by_subject: BTreeMap<Subject, Vec<&'a Statement>>,
     /// Subjects that have two different records at the same revision.

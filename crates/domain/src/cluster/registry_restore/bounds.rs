@@ -1,4 +1,5 @@
-//! Computes how far a restore bumps each number, and checks that none comes too close to its maximum.
+//! Computes how far a restore raises revisions, epochs, placement numbers and node ids. This increase is called the
+//! bump. Also checks that no number comes too close to overflowing.
 
 use crate::cluster::agent_record::{Statement, StatementBody};
 use crate::cluster::registry_restore::{REVISION_BUMP_MIN, REVISIONS_PER_NODE};
@@ -6,7 +7,8 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// The limit on any number after the bump. It allows a few hundred bumps of the largest size that a record can cause.
+/// The limit on any number after the bump. It leaves space for a few hundred restores, even if a record causes the
+/// largest possible bump each time.
 const NUMBER_MAX: u64 = 1 << 60;
 
 /// The size of the bump. It is the sum of a fixed minimum, the number of revisions by which the agents' records are
@@ -21,7 +23,7 @@ pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) 
     let revision_bump = sum("clock", REVISION_BUMP_MIN, at.millis_since(state.clock))?;
     let revision_bump = sum("revision", revision_bump, ahead)?;
 
-    // Each decision takes one revision. There is at most one for each tenant, group and record.
+    // Each decision of the restore takes one revision. There is at most one decision per tenant, group and record.
     let verdicts = (state.tenants.len() + state.groups.len() + statements.len()) as u64;
     sum("revision", sum("revision", state.revision.0, revision_bump)?, verdicts)?;
     sum("node id", state.next_node.0, revision_bump / REVISIONS_PER_NODE)?;

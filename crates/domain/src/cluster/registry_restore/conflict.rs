@@ -14,7 +14,7 @@ use crate::values::{Claim, Name};
 #[serde(deny_unknown_fields)]
 pub struct RestoreConflict {
     pub clashes: Vec<ConflictCause>,
-    /// Its claims that other tenants hold now.
+    /// The tenant's claims that other tenants hold now.
     pub claims: Vec<Claim>,
 }
 
@@ -23,7 +23,7 @@ pub struct RestoreConflict {
 pub enum ConflictCause {
     /// The snapshot has the tenant, but its agent has a later record of its deletion.
     Gone { agent: Name, revision: Revision },
-    /// The snapshot has the tenant, but its agent has no record of it, despite having later records.
+    /// The snapshot has the tenant, but the tenant's agent has no record of it, although the agent has later records.
     Unheard { agent: Name, revision: Revision },
     /// Records place the tenant on two groups.
     TwoHosts {
@@ -36,17 +36,17 @@ pub enum ConflictCause {
     },
     /// A later record has an older placement number or credential version.
     Backwards { agent: Name, revision: Revision },
-    /// Two records of one revision differ.
+    /// Two records have the same revision but different content.
     Forked { agent: Name, revision: Revision },
     /// More than one tenant has the claim.
     Claim { claim: Claim, other: TenantId },
-    /// The tenant was being created or deleted, and no operation exists to finish that.
+    /// The tenant was being created or deleted, and no operation exists to finish the job.
     Unfinished { status: Status, agent: Name, revision: Revision },
-    /// The tenant was deleted before the snapshot, but its agent has a later record of hosting it.
+    /// The tenant was deleted before the snapshot, but a later record shows that an agent hosts the tenant.
     Deleted { at: Stamp, agent: Name, revision: Revision },
     /// Neither the snapshot nor any record describes the tenant's group.
     NoGroup { group: Name },
-    /// A record names a different primary for the group than the snapshot does.
+    /// A record and the snapshot name different primaries for the group. `known` is the snapshot's primary.
     Primary { agent: Name, revision: Revision, known: Name },
     /// The group's agent has been revoked.
     Revoked { agent: Name },

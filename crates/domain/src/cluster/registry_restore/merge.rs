@@ -1,4 +1,4 @@
-//! Applies the restore's decisions to State, with one revision and one audit record for each.
+//! Applies the restore's decisions to State. Each decision gets its own revision and its own audit record.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub(super) struct RandomInputs<'a> {
     pub seed: [u8; 16],
 }
 
-/// Applies all decisions. The snapshot's numbers are already bumped; those from the records are bumped here.
+/// Applies all decisions. The snapshot's epochs and placement numbers are already bumped. This function bumps the
+/// numbers that come from agents' records.
 pub(super) fn write(
     state: &mut State,
     at: Stamp,
@@ -34,9 +35,9 @@ pub(super) fn write(
     drafts: Vec<PlannedMerge>,
     drawn: &RandomInputs,
 ) -> Vec<(RestoreDecision, Applied)> {
-    // The registry no longer knows who received a password between the snapshot and now.
+    // The registry no longer knows which principals received a password between the snapshot and now.
     state.cluster.holders_since = Some(at);
-    // Release all old claims first, because one may have passed to another tenant.
+    // Release all old claims first, because a claim may have passed to another tenant since the snapshot.
     for draft in &drafts {
         if let NewerData::Tenant(hosted) = &draft.take {
             release(state, &hosted.id);
@@ -97,7 +98,7 @@ fn write_group(state: &mut State, at: Stamp, revision_bump: u64, hosting: Hosted
         }
         group.epoch = epoch;
         for removed in known.members.iter().filter(|m| !group.has_member(&m.name)) {
-            // An agent without a principal needs no revoking.
+            // Ignore the error: if the agent has no principal, there is nothing to revoke.
             let _ = principal::revoke(state, &agent_principal(state, &removed.name));
         }
     }
@@ -142,8 +143,8 @@ fn release(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Rebuilds a tenant from its record, keeping fields that records omit.
-/// A claim of this tenant that another tenant now holds is recorded as a conflict.
+/// Rebuilds a tenant from its record. Fields that records omit keep their values from the snapshot. If another tenant
+/// now holds one of this tenant's claims, the claim is recorded as a conflict.
 fn take_over(
     state: &mut State,
     at: Stamp,
@@ -167,7 +168,7 @@ fn take_over(
     let goes_on = known.as_ref().filter(|known| known.operation.is_some() && !ends);
     let status = goes_on.map_or(hosted.status, |known| known.status);
     let audit_key = known.as_ref().map(|known| &known.audit_key).or(keys.get(&id));
-    // `restore` has checked that every tenant in the records has a key.
+    // `restore` has checked that every tenant in the records has an audit key.
     let Some(audit_key) = audit_key.cloned() else {
         return;
     };
@@ -228,15 +229,16 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
     operation.wanted = None;
     operation.locks.clear();
     operation.reason = "RESTORED".to_owned();
+    // Means: the agents' records show that the operation ended after the snapshot was taken.
     operation.detail = "it ended behind the snapshot, as the records of agents say".to_owned();
     operation.modified = state.revision.next();
     state.store_operation(operation);
     state.free_tenant(id, at);
 }
 
-/// Fences a tenant, so that it does not resolve until an operator decides.
+/// Fences a tenant, so that clients cannot resolve it until an operator settles the conflict.
 fn fence(state: &mut State, at: Stamp, id: &TenantId, verdict: &RestoreDecision) {
-    // A missing tenant needs no fence.
+    // Ignore the error: if the tenant does not exist, there is nothing to fence.
     let _ = state.edit_tenant(id, at, |tenant| {
         let claims = tenant.dispute.take().map(|dispute| dispute.claims).unwrap_or_default();
         tenant.dispute = Some(Box::new(RestoreConflict { clashes: verdict.clashes.clone(), claims }));

@@ -1,7 +1,8 @@
-//! Restores a State into a new cluster, so that no client sees a number decrease.
+//! Restores a snapshot of State into a new cluster.
 //!
-//! Changes made after the snapshot are unknown here, so every number is bumped past them: revisions, epochs, placement
-//! numbers and node ids. Principals are kept; nodes and unused join tokens are not.
+//! Clients must never see a revision, epoch, placement number or node id decrease. The old cluster may have used
+//! higher numbers after the snapshot was taken, so the restore raises ("bumps") all these numbers by a wide margin.
+//! The restore keeps principals, and drops nodes and unused join tokens.
 //!
 //! ```text
 //! snapshot's State + agents' records ─► reconcile ─► decisions ─► bump ─► merge: one revision for each decision
@@ -46,13 +47,14 @@ pub struct RevisionBump {
 
 /// The smallest bump.
 pub const REVISION_BUMP_MIN: u64 = 1_000_000;
-/// Node ids are bumped by a thousandth of the revision bump. That keeps ids short, and nodes join rarely.
+/// Node ids are bumped by a thousandth of the revision bump. The smaller bump keeps ids short, and is enough because
+/// nodes join rarely.
 const REVISIONS_PER_NODE: u64 = 1_000;
 
 /// The inputs of a restore. The caller generates all ids and random values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// The new cluster's id. Its name stays the same, and so do all identities in it.
+    /// The new cluster's id. The cluster's name and all identities in the cluster stay the same.
     pub cluster_id: String,
     pub api_address: String,
     pub peer_address: String,
@@ -76,14 +78,15 @@ pub struct RestoredState {
     pub node: NodeId,
     /// The restore's own revision and record.
     pub applied: Applied,
-    /// What agents' records changed, each at a revision of its own.
+    /// The changes that came from agents' records. Each change has its own revision.
     pub verdicts: Vec<(RestoreDecision, Applied)>,
-    /// The number of tenants in the snapshot that have no record, and whose group's agents supplied no records at all.
+    /// The number of tenants in the snapshot that have no record. A tenant counts only if no agent of its group
+    /// supplied any records.
     pub unsaid: u64,
 }
 
-/// Turns the State into that of a new cluster. Open operations continue, and a repeated request still gets its
-/// original answer.
+/// Turns a snapshot's State into the State of a new cluster. Open operations continue, and a repeated request still
+/// gets its original answer.
 pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<RestoredState, Refusal> {
     if state.cluster.id.is_empty() {
         return Err(Refusal::Unauthenticated("of a cluster that was never bootstrapped".to_owned()));
@@ -119,7 +122,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     crate::backup::mask::copy::keep_all(state);
     crate::schema::migration::rollout::pause_restored(state);
     fence_all(state, revision_bump, revision);
-    // Drop all join tokens: one that was used after the snapshot could otherwise be used again.
+    // Drop all join tokens. Otherwise a token that was used after the snapshot could be used again.
     state.tokens = Default::default();
     // Drop all sessions: some may have ended after the snapshot.
     state.identities.sessions.clear();
@@ -151,8 +154,9 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     Ok(RestoredState { node, applied, verdicts, unsaid })
 }
 
-/// Bumps epochs and placement numbers. Without this, agents would reject the new cluster's orders as coming from an old
-/// epoch, and clients would ignore its resolutions as older than the ones they have cached.
+/// Bumps epochs and placement numbers. Without the bump, agents would reject the new cluster's orders for having an
+/// old epoch. Clients would also ignore the new cluster's resolutions, which would look older than the cached
+/// resolutions.
 fn fence_all(state: &mut State, revision_bump: u64, revision: Revision) {
     for group in state.groups.clone().values() {
         let mut group = group.clone();

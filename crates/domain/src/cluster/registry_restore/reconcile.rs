@@ -1,5 +1,5 @@
 //! Compares the snapshot with agents' later records, and decides what to do with each tenant and group.
-//! Changes nothing.
+//! This module only plans; `merge` applies the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub struct RestoreDecision {
     pub name: String,
     pub fate: RestoreOutcome,
     pub clashes: Vec<ConflictCause>,
-    /// The agents that have a record of it, newest record first.
+    /// The agents that have a record of the subject, newest record first.
     pub sources: Vec<(Name, Revision)>,
 }
 
@@ -39,11 +39,11 @@ impl std::fmt::Display for RestoreDecision {
 /// The kind of decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestoreOutcome {
-    /// It was missing from the snapshot, and is restored from a record.
+    /// The tenant or group was missing from the snapshot, and is restored from a record.
     CameBack,
-    /// The snapshot had an older version of it.
+    /// The snapshot had an older version of the tenant or group.
     Updated,
-    /// A person must decide.
+    /// There is a conflict, which an operator must settle.
     Fenced,
 }
 
@@ -62,19 +62,19 @@ impl RestoreOutcome {
 pub(super) struct PlannedMerge {
     pub verdict: RestoreDecision,
     pub take: NewerData,
-    /// How to end the tenant's operation that is open in the snapshot.
+    /// If the snapshot has an open operation for the tenant, the status with which that operation ends.
     pub end: Option<End>,
 }
 
-/// What is newer than the snapshot.
+/// The data from a record that is newer than the snapshot.
 pub(super) enum NewerData {
     Nothing,
     Tenant(Box<HostedTenant>),
     Group(Box<HostedGroup>),
 }
 
-/// Returns the ids of the tenants that were created and deleted after the snapshot, and the decisions. The decisions
-/// about groups come before those about tenants.
+/// Returns two lists. The first has the ids of the tenants that were both created and deleted after the snapshot. The
+/// second has the decisions, with groups before tenants.
 pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<TenantId>, Vec<PlannedMerge>) {
     let records = RecordsBySubject::of(statements);
     let groups: Vec<PlannedMerge> =
@@ -98,7 +98,8 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     (gone, groups.into_iter().chain(tenants.into_values()).collect())
 }
 
-/// Counts the snapshot's tenants that have no record, and whose group's agents supplied no records at all.
+/// Counts the snapshot's tenants that have no record. A tenant counts only if no agent of its group supplied any
+/// records.
 pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
     let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
@@ -204,7 +205,7 @@ fn tenant(
     Some(draft)
 }
 
-/// Finds the conflicts between a tenant's newest record and its other records or the snapshot.
+/// Compares a tenant's newest record with the tenant's other records and with the snapshot. Returns the conflicts.
 fn contradictions(
     known: Option<&Tenant>,
     newest: &Statement,
@@ -240,8 +241,8 @@ fn contradictions(
     clashes
 }
 
-/// Decides what happens to the tenant's open operation, given the status in its record. Returns how the operation ends,
-/// and whether it continues instead.
+/// Decides what happens to the tenant's open operation, given the tenant's status in the record. Returns `(Some(end),
+/// false)` if the operation ends, and `(None, true)` if it continues.
 fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) {
     let Some(operation) = known.operation.as_ref().and_then(|id| state.operations.get(id)) else {
         return (None, false);
@@ -257,7 +258,7 @@ fn end_of(state: &State, known: &Tenant, status: Status) -> (Option<End>, bool) 
     }
 }
 
-/// Handles a tenant in the snapshot that has a later record of its deletion.
+/// Handles a tenant that is in the snapshot, but was deleted according to a later record.
 /// This is a conflict, unless the snapshot shows that the tenant was already being deleted.
 fn gone(
     state: &State,
@@ -275,9 +276,9 @@ fn gone(
     Some(draft)
 }
 
-/// Flags a tenant of the snapshot that has no record, although one of its group's agents has a record that is newer
-/// than the tenant's last change. Records arrive in revision order, so that agent would have a record of the tenant if
-/// it hosted it.
+/// Handles a tenant that is in the snapshot but has no record. This is a conflict if an agent of the tenant's group
+/// has any record that is newer than the tenant's last change. Records arrive in revision order, so if that agent
+/// hosted the tenant, it would also have the tenant's record.
 fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<PlannedMerge> {
     let members = state.groups.get(&known.placement.group)?.members.iter();
     let reaches = members.filter_map(|member| Some((records.reach_of(&member.name)?, &member.name)));

@@ -1,4 +1,4 @@
-//! The cluster version: which commands may be proposed, and which releases may take part.
+//! The cluster version, which determines the commands that may be proposed and the releases that nodes may run.
 //!
 //! ```text
 //! each node reports (min ..= max) ─► plan::plan: all reported recently ─► RaiseVersion ─► State.cluster.version
@@ -20,7 +20,7 @@ use crate::machine::command::Command;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The formats of a log entry, each with the cluster version from which it is written.
+/// The formats of a log entry, as pairs of (first cluster version that writes the format, format).
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
 
 /// The entry format that is written at a cluster version.
@@ -34,7 +34,8 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
     ENTRY_FORMATS.iter().any(|(since, written)| *written == format && *since <= known.max)
 }
 
-/// The lowest cluster version at which a command may be proposed. Using a newer field requires that field's version.
+/// The lowest cluster version at which a command may be proposed. If the command uses a field that was added in a
+/// later version, returns that later version.
 pub fn since(command: &Command) -> u32 {
     command.describe().since
 }
@@ -59,7 +60,8 @@ pub fn check(state: &State, command: &Command) -> Result<(), Refusal> {
 #[serde(deny_unknown_fields)]
 pub struct RaiseVersion {
     pub to: u32,
-    /// The versions that each node reported. The command is refused if a node has joined since.
+    /// The versions that each node reported. The command is refused if a node joined after these reports were
+    /// collected.
     pub known: BTreeMap<NodeId, Versions>,
 }
 
@@ -70,6 +72,7 @@ pub fn raise(state: &mut State, order: &RaiseVersion) -> Result<Change, Refusal>
     }
     let knows = |id: &NodeId| order.known.get(id).is_some_and(|known| known.holds(order.to));
     if let Some(behind) = state.nodes.keys().find(|id| !knows(id)) {
+        // Means: the node has not reported that it supports this version.
         let why = format!("node {behind} is not known to know version {}; upgrade it first", order.to);
         return Err(Refusal::Fenced(why));
     }

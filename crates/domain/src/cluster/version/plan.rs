@@ -1,4 +1,4 @@
-//! Plans raising the cluster version, once every node has recently reported support for the next one.
+//! Decides when to raise the cluster version. Every node must have recently reported support for the higher version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,12 +12,12 @@ use crate::machine::state::State;
 pub enum VersionDecision {
     /// No node supports a higher version.
     Current,
-    /// Some node supports a higher version, but others prevent raising it.
+    /// At least one node supports a higher version, but other nodes block the raise.
     Wait(Reason),
     Raise(RaiseVersion),
 }
 
-/// What the version waits for.
+/// Why the cluster version cannot be raised yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// These nodes have not reported their versions recently.
@@ -45,7 +45,7 @@ impl fmt::Display for Reason {
 }
 
 /// Decides whether to raise the version. `lately` holds the versions that each node has recently reported. Learners
-/// count like voters, because they also apply committed entries.
+/// must support the version too, because they apply committed entries just as voters do.
 pub fn plan(state: &State, lately: &BTreeMap<NodeId, Versions>) -> VersionDecision {
     let is = state.cluster.version;
     let known: BTreeMap<NodeId, Versions> =

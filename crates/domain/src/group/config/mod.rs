@@ -1,7 +1,7 @@
 //! The PostgreSQL settings that operators chose for a group, and what each member reports about them.
 //!
-//! The registry stores the desired state. Agents receive it with a heartbeat's acknowledgement, and report their
-//! [`Status`] as part of their facts.
+//! The registry stores the desired settings. An agent receives them in the response to its heartbeat, and reports its
+//! [`Status`] as part of its facts.
 
 pub mod protected;
 
@@ -33,12 +33,13 @@ pub struct Config {
     pub revision: Revision,
     /// The revision of the last restart request; 0 if there was none.
     pub restart_revision: Revision,
-    /// Who requested that restart. It is recorded in the history if the restart changes the primary.
+    /// The requester of the last restart. If the restart changes the primary, the requester is recorded in the group's
+    /// history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_requester: Option<Requester>,
     #[serde(default, skip_serializing_if = "Maintenance::is_default")]
     pub maintenance: Maintenance,
-    /// Agents log the statements that run for longer than this. It is not a setting of PostgreSQL.
+    /// Agents log the statements that run for longer than this. This threshold is not a PostgreSQL setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow_statement_ms: Option<u32>,
 }
@@ -48,7 +49,7 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Setting {
     pub value: String,
-    /// The revision at which it was set. An agent retries a rejected value only when this changes.
+    /// The revision at which the value was set. An agent retries a rejected value only when this revision changes.
     pub revision: Revision,
 }
 
@@ -58,9 +59,10 @@ pub struct Setting {
 pub struct Status {
     /// The `Config::revision` that `settings` describes.
     pub revision: Revision,
-    /// The last restart request that it carried out.
+    /// The revision of the last restart request that the member carried out.
     pub restart_revision: Revision,
-    /// The group's settings, the defaults sized from memory, and any other setting that waits for a restart.
+    /// Covers the group's settings, the defaults computed from the host's memory size, and any other setting that
+    /// waits for a restart.
     pub settings: BTreeMap<String, SettingStatus>,
     /// PostgreSQL runs from program files that have been replaced since it started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -72,12 +74,12 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether it uses a field that came with cluster version 10.
+    /// Whether the status uses a field that was added in cluster version 10.
     pub(crate) fn needs_version_10(&self) -> bool {
         self.programs_replaced || self.lowers_limits
     }
 
-    /// Removes the fields that came with cluster version 10.
+    /// Removes the fields that were added in cluster version 10.
     pub fn remove_version_10_fields(&mut self) {
         (self.programs_replaced, self.lowers_limits) = (false, false);
     }
@@ -101,7 +103,7 @@ pub enum SettingState {
     PendingRestart,
     /// The previous value stays in effect.
     Rejected,
-    /// `ALTER SYSTEM` set it too, and takes precedence.
+    /// The setting was also set with `ALTER SYSTEM`, and that value takes precedence.
     Overridden,
 }
 
@@ -164,10 +166,10 @@ fn is_rejected(group: &Group, name: &str) -> bool {
         .any(|setting| setting.state == SettingState::Rejected)
 }
 
-/// Asks every member to restart PostgreSQL once. An unreachable agent does so when it reconnects.
+/// Asks every member to restart PostgreSQL once. An unreachable agent restarts PostgreSQL when it reconnects.
 pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
     features::require(state, name, Feature::Settings, "group")?;
-    // An old agent would ignore the request now, and restart unexpectedly once it is upgraded.
+    // An old agent would ignore the request now, and would restart PostgreSQL unexpectedly after an agent upgrade.
     let mut members = state.group(name)?.members.iter();
     if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
         let agent = &old.name;
@@ -191,22 +193,23 @@ pub(super) fn is_restart_requested(state: &State, group: &Group, member: &Member
     both.is_some_and(|(config, status)| status.restart_revision < config.restart_revision)
 }
 
-/// The member of a group with standbys that may do a requested restart now.
+/// For a group with standbys, returns the member that may carry out a requested restart now.
 pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) -> Option<&'a Name> {
     let is_due = |member: &Member| is_restart_requested(state, group, member);
     let next = next_due(state, group, seen, is_due)?;
     let primary = group.primary_member().filter(|primary| is_due(primary));
     match primary.and_then(|primary| primary.facts.config.as_ref()) {
-        // The restart order depends on the primary's report about the newest settings, so wait for it.
+        // The restart order depends on whether the newest settings lower a limit. Wait until the primary has reported
+        // on those settings.
         Some(status) if status.revision < state.group_configs.get(&group.name)?.revision => None,
         Some(status) if status.lowers_limits => Some(&group.primary),
         _ => Some(next),
     }
 }
 
-/// The next member to restart, of those that are due. Members restart one at a time, with the primary last. A member
-/// restarts only while the other standbys stream. A standby whose agent is not reporting restarts after the agent
-/// returns.
+/// Picks the next member to restart from the members that are due. Members restart one at a time, with the primary
+/// last. The primary or a streaming standby restarts only while the other standbys are streaming. If a standby's agent
+/// is not reporting, that standby restarts after the agent returns.
 pub(super) fn next_due<'a>(
     state: &State,
     group: &'a Group,

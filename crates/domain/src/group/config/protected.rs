@@ -1,4 +1,4 @@
-//! Which PostgreSQL settings an operator may change. The registry and the agent both check with this list.
+//! Lists the PostgreSQL settings that an operator may not change. The registry and the agent both enforce this list.
 
 /// The longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 255;
@@ -15,8 +15,8 @@ const ALLOWED: &str = "log_autovacuum_min_duration log_checkpoints log_lock_wait
     transaction_buffers pg_stat_statements.max pg_stat_statements.save pg_stat_statements.track \
     pg_stat_statements.track_planning hot_standby_feedback max_standby_streaming_delay max_standby_archive_delay";
 
-/// Pairs of a reason and the names of the settings that are protected for it. A `*` matches any text, so it also covers
-/// names that later versions of PostgreSQL add. The first match gives the reason.
+/// The protected settings, as pairs of (reason, name patterns). A `*` matches any text, so a pattern also covers names
+/// that later versions of PostgreSQL add. If several patterns match a name, the first match gives the reason.
 const PROTECTED: [(&str, &str); 11] = [
     (
         "committed data must survive a crash",
@@ -100,7 +100,7 @@ pub fn check_setting(name: &str, value: &str) -> Result<(), SettingError> {
     }
 }
 
-/// Why Reeve's guarantees forbid this setting with this value; `None` if it is harmless.
+/// Why Reeve forbids giving this setting this value. `None` if the value is harmless.
 pub fn protection(name: &str, value: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if name == "shared_preload_libraries" {

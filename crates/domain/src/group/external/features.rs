@@ -45,20 +45,20 @@ pub enum Level {
     Works,
     Limited,
     Unavailable,
-    /// The provider is responsible for it. Reeve neither does nor checks it.
+    /// The provider is responsible for the feature. Reeve neither provides nor checks it.
     Providers,
 }
 
-/// One row of the table.
+/// One row of a group's feature table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureSupport {
     pub feature: Feature,
     pub level: Level,
-    /// What is missing, and what to do instead. Empty if it works.
+    /// Explains the limitation and any workaround. Empty if the feature works fully.
     pub reason: String,
 }
 
-/// Every feature on an external server whose account has these capabilities.
+/// The feature table for an external server on which Reeve's account has these capabilities.
 pub fn support(capabilities: &BTreeSet<String>) -> Vec<FeatureSupport> {
     let has = |name: &str| capabilities.contains(name);
     Feature::ALL.map(|feature| feature.support(&has)).into()
@@ -88,7 +88,7 @@ pub fn require(state: &State, group: &Name, feature: Feature, field: &str) -> Re
     obstacle(state, group, feature).map_or(Ok(()), |why| Err(Refusal::field(field, why)))
 }
 
-/// Like [`require`], for the group that a tenant is on and the one that it is moving to.
+/// Like [`require`], but checks the tenant's current group and, during a move, the target group too.
 pub(crate) fn require_for(
     state: &State,
     tenant: &Tenant,
@@ -102,15 +102,15 @@ pub(crate) fn require_for(
     groups.try_for_each(|group| require(state, group, feature, field))
 }
 
-/// What the tenants of a channel need because of its options.
+/// The features that a channel's tenants need because of the channel's options.
 pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + use<> {
     let audits = channel.options().is_some_and(|options| !options.audited_tables.is_empty());
     let needs = [(Feature::AuditedTables, audits), (Feature::LargeObjects, channel.large_objects)];
     needs.into_iter().filter_map(|(feature, is_needed)| is_needed.then_some(feature))
 }
 
-/// One feature's row. If the agent has not measured the account's capabilities yet, returns `None` for a feature that
-/// depends on them, so that an unreachable server is not reported as missing privileges.
+/// One feature's row. Returns `None` if the feature depends on the account's capabilities and the agent has not
+/// measured them yet. Otherwise an unreachable server would be reported as lacking privileges.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
         return None;
@@ -151,7 +151,7 @@ impl Feature {
         Feature::IntegrityChecks,
     ];
 
-    /// Its name in the API, which must not change.
+    /// The feature's name in the API. These names must not change.
     pub fn name(self) -> &'static str {
         self.names().0
     }
@@ -246,6 +246,7 @@ impl Feature {
             Feature::StatementLogging => {
                 (Limited, "their statements go to the provider's log, and not to Reeve's audit store")
             }
+            // In the next two messages, "an own group" means a Reeve-managed group.
             Feature::Allowlists => (
                 Unavailable,
                 "they need pg_hba.conf; limit addresses with the provider's firewall, or use an own group",

@@ -16,8 +16,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// A handover happens only after a spare agent could use the server, and the acting agent could not, for this long. The
-/// delay avoids a needless handover when a server comes back and the spare agent notices first.
+/// How long the server must be usable by a spare agent, but not by the acting agent, before a handover. The delay
+/// avoids a needless handover when the server comes back and the spare agent notices first.
 pub const GRACE_MS: u64 = 5_000;
 /// The minimum time between two handovers caused by an unusable server.
 /// Each handover makes clients replace their pools.
@@ -27,7 +27,7 @@ pub const REPEAT_MS: u64 = 30_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportedRole {
     pub role: Role,
-    /// For how long it has reported this role without a gap.
+    /// How long the agent has reported this role without a gap.
     pub for_ms: u64,
 }
 
@@ -67,7 +67,7 @@ pub fn able_spares<'a>(state: &State, group: &'a Group, roles: &Roles) -> Vec<&'
     able
 }
 
-/// Why a spare agent cannot take over now. The text continues a sentence that begins with its name.
+/// Why a spare agent cannot take over now. The caller puts the agent's name in front of the text.
 pub fn obstacle(state: &State, group: &Group, spare: &Member, roles: &Roles) -> Option<String> {
     stored_obstacle(state, group, spare).or_else(|| match roles.get(&spare.name).map(|seen| seen.role) {
         Some(Role::Standby) => None,
@@ -104,7 +104,7 @@ pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<S
     })
 }
 
-/// The spare agent that a switchover goes to: the named one, or the best.
+/// The target of a switchover: the spare agent in `named`, or else the usable spare agent with the highest priority.
 pub fn switchover_target(
     state: &State,
     group: &Group,

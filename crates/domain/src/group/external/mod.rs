@@ -32,20 +32,20 @@ const PEM_COLUMNS: usize = 64;
 pub struct ExternalServer {
     /// The server's CA, sent only when it changes. State holds one copy per group: see [`State::external_ca`].
     pub server_ca_pem: String,
-    /// The provider's reader endpoint in each network, while it works.
+    /// The provider's reader endpoint in each network. An endpoint is listed only while it works.
     pub readers: Vec<Endpoint>,
     pub capabilities: BTreeSet<String>,
     pub account: String,
-    /// The provider's name. Empty if it is not recognised.
+    /// The provider's name. Empty if the agent does not recognise the provider.
     pub provider: String,
-    /// Changes when the server restarts or fails over. Empty: not known.
+    /// A value that changes when the server restarts or fails over. Empty if unknown.
     pub incarnation: String,
-    /// Why the agent cannot use the server. Empty while it can.
+    /// Why the agent cannot use the server. Empty while the server is usable.
     pub problem: String,
 }
 
-/// What State holds for an external group, in addition to its [`Group`].
-/// Each change of it also changes `Group::modified`.
+/// The state of an external group, in addition to its [`Group`]. Every change to this value also updates
+/// `Group::modified`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalGroup {
@@ -56,18 +56,19 @@ pub struct ExternalGroup {
     pub system_identifier: String,
     /// The last incarnation that an acting agent reported while it could use the server.
     pub incarnation: String,
-    /// The CA that the acting agent trusts. `None` until it has reported one.
+    /// The CA that the acting agent trusts. `None` until that agent has reported a CA.
     pub ca: Option<Arc<ProviderCa>>,
     /// The hash of the CA that each agent trusts.
     pub member_cas: BTreeMap<Name, Hash>,
     /// The last handovers, oldest first.
     pub history: Vec<Promotion>,
-    /// How many of the group's epochs changed only the acting agent. The epoch that clients see does not count these.
-    /// Clients abort their transactions when that epoch rises, which is needless while the server stays the same.
+    /// How many times the group's epoch was raised only because the acting agent changed. These raises are left out of
+    /// the epoch that clients see. Clients abort their transactions when they see a higher epoch, and there is no need
+    /// to abort while the server stays the same.
     pub agent_epochs: u64,
 }
 
-/// The roots of an external server's certificate.
+/// The root CAs that verify an external server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderCa {
@@ -192,7 +193,7 @@ pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
 }
 
 /// Makes a new group external. All external groups use the same cluster id, even after a restore has changed the
-/// cluster's own id, so that no two of them can claim the same server.
+/// cluster's own id. The shared id prevents two groups from claiming the same server.
 pub(super) fn create(state: &mut State, group: &Name) {
     let first = state.external_groups.values().next();
     let external = ExternalGroup {
@@ -202,7 +203,7 @@ pub(super) fn create(state: &mut State, group: &Name) {
     state.external_groups.insert(group.clone(), external);
 }
 
-/// Whether an agent's report need not carry this CA, because State has it.
+/// Whether State already has this CA for the agent. If so, the agent's report can leave the CA out.
 pub fn has_ca(state: &State, group: &Group, agent: &Name, ca: &ProviderCa) -> bool {
     state.external_groups.get(&group.name).is_some_and(|external| {
         let is_published = external.ca.as_ref().is_some_and(|own| own.sha256 == ca.sha256);
@@ -239,7 +240,8 @@ pub(super) fn report(
     store(state, at, group, external)
 }
 
-/// Stores a changed group. After an outage or in a new epoch, its open steps start again on the acting agent.
+/// Stores a changed group. If an outage has ended or a new epoch has begun, restarts the group's open steps on the
+/// acting agent.
 pub(super) fn store(state: &mut State, at: Stamp, mut group: Group, external: ExternalGroup) -> Change {
     let name = group.name.clone();
     let was_unusable = state.is_server_unusable(&name);
@@ -254,7 +256,8 @@ pub(super) fn store(state: &mut State, at: Stamp, mut group: Group, external: Ex
 }
 
 impl ExternalGroup {
-    /// Takes the server's identity from the acting agent. Returns whether the server has restarted or failed over.
+    /// Copies the server's system identifier and incarnation from the acting agent's facts. Returns whether the server
+    /// has restarted or failed over.
     pub(super) fn follow(&mut self, facts: &Facts) -> bool {
         let Some(server) = facts.external.as_ref().filter(|_| facts.postgres_up) else {
             return false;
@@ -269,7 +272,7 @@ impl ExternalGroup {
         !former.is_empty() && former != server.incarnation
     }
 
-    /// Stores the CA, and returns whether it replaced a different one.
+    /// Stores the CA, and returns whether it replaced a different CA.
     fn set_ca(&mut self, ca: ProviderCa) -> bool {
         if self.ca.as_deref() == Some(&ca) {
             return false;
@@ -282,7 +285,8 @@ impl ExternalGroup {
         ExternalGroup { ca: None, ..self.clone() }
     }
 
-    /// Adds the CA from State to a value that came from an agent's record, if the acting agent trusts that same CA.
+    /// Puts the CA back into a value that came from an agent's record. The CA is taken from State, but only if the
+    /// acting agent trusts that same CA.
     pub(crate) fn with_ca_of(mut self, state: &State, group: &Group) -> ExternalGroup {
         let trusted = self.member_cas.get(&group.primary);
         let known = state.external_ca(&group.name);

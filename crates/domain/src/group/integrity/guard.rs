@@ -1,4 +1,5 @@
-//! Protects the healthy copies of a damaged database from commands and automatic actions.
+//! When a database is damaged on one member, keeps commands and automatic actions from destroying the healthy copies
+//! on other members.
 
 use super::damage;
 use crate::group::Group;
@@ -11,19 +12,19 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Whether a tenant's database is damaged on its primary, from which its backups are taken.
+/// Whether a tenant's database is damaged on the primary. The tenant's backups are taken from the primary.
 pub fn is_damaged(state: &State, tenant: &TenantId) -> bool {
     let group = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);
     let group = group.and_then(|name| state.groups.get(name));
     group.is_some_and(|group| damage(state, &group.primary, tenant.as_str()).is_some())
 }
 
-/// Whether anything is damaged on a group's primary, from which its base backups are taken.
+/// Whether anything is damaged on a group's primary. The group's base backups are taken from the primary.
 pub fn is_primary_damaged(state: &State, group: &Group) -> bool {
     state.damage.contains_key(&group.primary)
 }
 
-/// The databases that are damaged on one member, and not on the other.
+/// The databases that are damaged on `member` but not on `other`.
 fn only_on<'a>(state: &'a State, member: &Name, other: &'a Name) -> impl Iterator<Item = &'a str> {
     let damaged = state.damage.get(member).into_iter().flatten();
     damaged
@@ -31,8 +32,9 @@ fn only_on<'a>(state: &'a State, member: &Name, other: &'a Name) -> impl Iterato
         .filter(move |database| damage(state, other, database).is_none())
 }
 
-/// A database that is damaged on a standby and not on its primary. Such a standby counts as unhealthy: clients do not
-/// read from it, it cannot be the target of a switchover, and it is promoted only if no healthy standby can be.
+/// A database that is damaged on a standby but not on the primary. Such a standby counts as unhealthy. Clients do not
+/// read from it, and it cannot be the target of a switchover. A failover promotes it only if no healthy standby can be
+/// promoted.
 pub fn standby_fault<'a>(state: &'a State, group: &'a Group, standby: &Name) -> Option<&'a str> {
     only_on(state, standby, &group.primary).next()
 }
@@ -87,7 +89,8 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
                 "{database} {IS_DAMAGED} on the primary {primary}, and {name} may have the only healthy copy"
             ))
         }
-        // Check this only while the primary runs: a damaged primary is better than none.
+        // Object to a failover only while the primary runs. If the primary is down, promoting a damaged standby is
+        // better than having no primary.
         Action::Failover { target, accept_data_loss: false } if has_role(primary, Role::Primary) => {
             let candidates = standbys().filter(|name| target.as_ref().is_none_or(|target| target == *name));
             let faults = candidates.map(|name| Some((name, standby_fault(state, group, name)?)));
@@ -111,7 +114,8 @@ pub fn check_target(state: &State, group: &Group, target: &Name) -> Result<(), R
     }
 }
 
-/// Refuses to copy a database from a damaged primary and then drop it, while a standby has a healthy copy.
+/// Refuses if the tenant's database is damaged on the primary and a standby has a healthy copy. Used by operations
+/// that copy the database from the primary and then drop it, because the drop also removes the standby's copy.
 pub(crate) fn check_source(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     let group = state.group(&tenant.placement.group)?;
     let mut standbys = group.standbys().map(|member| &member.name);

@@ -1,4 +1,4 @@
-//! Damage in members' databases: what agents find, and what the registry does about it.
+//! Tracks the damage (data corruption) that agents find in their databases, and the registry's response to it.
 //!
 //! ```text
 //! agents ─► Reports (the leader's memory) ─► plan ─► ReportDamage ─► State ─► alerts, tenant status, guards
@@ -22,14 +22,14 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it checks its databases for damage.
 pub const CAPABILITY: &str = "integrity";
-/// A database is named by its tenant's id. This name stands for all other data of a server: the shared catalogs, the
-/// templates, and replaced databases.
+/// The pseudo-database name for all data outside the tenants' databases: the shared catalogs, the templates, and
+/// replaced databases. A tenant's database is reported under the tenant's id.
 pub const SERVER: &str = "server";
 /// The longest description of damage, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 200;
 /// The prefix of this module's resource names in audit records. The member's name follows.
 pub(crate) const RESOURCE_PREFIX: &str = "damage/";
-/// The most newly damaged databases in one command. The rest go into the next one.
+/// The maximum number of newly damaged databases in one command. The rest go into the next command.
 const FOUND_MAX: usize = 100;
 
 /// One member's damaged databases.
@@ -44,18 +44,18 @@ pub struct Damage {
     pub detail: String,
 }
 
-/// The leader's command when damage on a member is found, changes or ends.
+/// The command that the leader proposes when damage on a member appears, changes or is cleared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportDamage {
     pub member: Name,
-    /// The detail, by database.
+    /// The description of new or changed damage, by database.
     pub found: BTreeMap<String, String>,
     pub ended: BTreeSet<String>,
 }
 
 impl ReportDamage {
-    /// The detail of its audit record.
+    /// The detail text for this command's audit record.
     pub(crate) fn summary(&self) -> String {
         let found = self.found.keys().map(|name| format!("found in {name}"));
         let ended = self.ended.iter().map(|name| format!("ended in {name}"));
@@ -64,7 +64,7 @@ impl ReportDamage {
     }
 }
 
-/// The damage that is known in a database on a member.
+/// The known damage in one database on one member.
 pub fn damage<'a>(state: &'a State, member: &Name, database: &str) -> Option<&'a Damage> {
     state.damage.get(member)?.get(database)
 }

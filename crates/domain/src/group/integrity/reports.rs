@@ -1,4 +1,4 @@
-//! Members' reports of their integrity checks, and the changes of State that follow from them.
+//! Keeps the members' reports of their integrity checks, and plans the commands that record the results in State.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +10,19 @@ use crate::values::Name;
 /// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 60_000;
 
-/// What a member knows about one of its databases.
+/// The status of the integrity checks of one database on one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Check {
-    /// When its last complete check began. `None`: it was never checked.
+    /// When the last complete check began. `None` if the database was never checked.
     pub checked: Option<Stamp>,
-    /// That check ran `amcheck` in addition to verifying the pages.
+    /// The last complete check ran `amcheck` in addition to verifying the pages.
     pub has_amcheck: bool,
     pub damage: Option<String>,
     /// Why the last attempt did not finish.
     pub error: Option<String>,
-    /// A check that was requested, or that follows a failed read, is waiting or running.
+    /// An extra check is waiting or running. A request or a failed read triggers such a check.
     pub is_pending: bool,
-    /// No check has finished for two intervals.
+    /// No check has finished for twice the check interval.
     pub is_overdue: bool,
 }
 
@@ -41,7 +41,7 @@ pub type Report = BTreeMap<String, Check>;
 pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
 
 impl Reports {
-    /// Stores a report, and drops those of members that have stopped reporting.
+    /// Stores a report, and drops the reports of members that have stopped reporting.
     pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
         self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
         self.0.insert(member, (now, report));
@@ -56,7 +56,8 @@ impl Reports {
 
 /// The commands that record new damage in State, and clear damage that has ended.
 ///
-/// Damage ends with a clean check that began after it was found, or when the database or the member leaves the group.
+/// Damage is cleared by a clean check that began after the damage was found. It is also cleared when the database or
+/// the member leaves the group.
 pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<ReportDamage> {
     let members: BTreeSet<&Name> = reports.0.keys().chain(state.damage.keys()).collect();
     let changes = members.into_iter().map(|member| {

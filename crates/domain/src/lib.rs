@@ -6,7 +6,7 @@
 //! ```
 //! This crate has no clock, randomness, sockets, files or async. Time and new ids arrive inside the entry.
 //!
-//! Each module below covers one subject. `tests/architecture` lists which of these modules may use which others.
+//! Each module below covers one subject. `tests/architecture` lists the allowed dependencies between them.
 
 pub mod access;
 pub mod audit;

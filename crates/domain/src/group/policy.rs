@@ -1,5 +1,5 @@
-//! What operators choose for a group and its members: zones, failover priorities, when restarts are automatic, and
-//! which statements are logged as slow.
+//! The settings that operators choose for a group and its members: zones, failover priorities, automatic restarts, and
+//! the threshold for slow statements.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ use crate::values::Name;
 
 /// The priority of a member that is never promoted.
 pub const NEVER: u8 = 0;
-/// The priority of a member that was given none.
+/// The default failover priority.
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
@@ -29,11 +29,11 @@ pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
     pub restarts_off: bool,
-    /// `None`: at any time.
+    /// The maintenance window. If it is `None`, restarts are allowed at any time.
     pub window: Option<Window>,
 }
 
-/// The command that changes one of these choices.
+/// The command that changes settings of a group or its members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetPolicy {
@@ -42,7 +42,7 @@ pub struct SetPolicy {
     pub reason: String,
 }
 
-/// One new value.
+/// A new value for one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Edit {
@@ -61,7 +61,7 @@ impl Maintenance {
 }
 
 impl SetPolicy {
-    /// Whether it has an edit that came with cluster version 11.
+    /// Whether any edit requires cluster version 11.
     pub(crate) fn needs_version_11(&self) -> bool {
         let is_new = |edit: &Edit| matches!(edit, Edit::SlowStatements(_));
         self.edits.iter().any(is_new)
@@ -87,7 +87,7 @@ impl SetPolicy {
     }
 }
 
-/// Makes all of the edits, or none.
+/// Applies the edits atomically.
 pub fn set(state: &mut State, order: SetPolicy) -> Result<Change, Refusal> {
     let before = state.group(&order.group)?;
     let config_before = state.group_configs.get(&order.group).cloned().unwrap_or_default();
@@ -153,15 +153,17 @@ impl Group {
         self.members.iter().find(|member| member.name == *name)?.zone.as_ref()
     }
 
-    /// Whether its members are known to be in more than one zone.
+    /// Whether the group's members are known to be in more than one zone.
     pub fn spans_zones(&self) -> bool {
         let zones: BTreeSet<&Name> = self.members.iter().filter_map(|m| m.zone.as_ref()).collect();
         zones.len() > 1
     }
 
-    /// Narrows a quorum to the standbys that may be promoted, and then to those outside the primary's zone. A step is
-    /// skipped if it would leave no standby. A commit that reached only unpromotable standbys would block a failover,
-    /// and one that stayed in the primary's zone would be lost with that zone.
+    /// Narrows a quorum with two filters. A filter is skipped if it would leave no standby.
+    ///
+    /// The first filter keeps the standbys that may be promoted, because a commit that reached only unpromotable
+    /// standbys would block a failover. The second keeps the standbys outside the primary's zone, so that commits
+    /// survive the loss of that zone.
     pub(crate) fn keep_preferred_standbys(&self, primary: &Name, standbys: &mut BTreeSet<Name>) {
         let mut prefer = |is_preferred: &dyn Fn(&Name) -> bool| {
             if standbys.iter().any(is_preferred) {
@@ -175,7 +177,7 @@ impl Group {
     }
 }
 
-/// The zone that holds every member of a group, if one does.
+/// The group's zone, if all of its members are in the same zone.
 pub fn only_zone<'a>(state: &State, group: &'a Group) -> Option<&'a Name> {
     let (zone, replication) = (group.zone_of(&group.primary)?, state.replication_of(group));
     let is_there =

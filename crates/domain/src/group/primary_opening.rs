@@ -14,17 +14,18 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The capability that an agent reports if it confirms admission. If a primary's agent lacks it, clients are sent to
-/// that primary without waiting.
+/// The capability that an agent reports if it can send these confirmations. If a primary's agent lacks the capability,
+/// clients are sent to that primary without waiting.
 pub const CAPABILITY: &str = "confirm_admission";
 
-/// The tenants whose admission a group's primary has yet to confirm, with the revision that it must confirm for them.
+/// The tenants that wait for a confirmation from their group's primary, and the revisions that the primary must
+/// confirm.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Opening {
-    /// All tenants, after a promotion or an unfence.
+    /// The revision that all of the group's tenants wait for, after a promotion or an unfence.
     pub group: Option<Revision>,
-    /// Tenants that were resumed.
+    /// The revision that each resumed tenant waits for.
     pub tenants: OrdMap<TenantId, Revision>,
 }
 
@@ -52,7 +53,7 @@ impl Opening {
     }
 }
 
-/// The confirmations that a group's primary still owes.
+/// The pending confirmations of a group's primary.
 pub fn of<'a>(state: &'a State, group: &Group) -> Option<&'a Opening> {
     state.openings.get(&group.name).filter(|_| confirms(state, group))
 }
@@ -87,7 +88,7 @@ pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, R
     if !opening.is_advanced_by(order.revision) {
         return Ok(Change::none());
     }
-    // Watches and caches notice a new resolution by the revision of its group or tenant.
+    // Raise the revision of the group or tenant. That is how watches and caches detect that a tenant resolves again.
     if opening.group.take_if(|revision| *revision <= order.revision).is_some() {
         group.modified = state.revision.next();
         state.groups.insert(name.clone(), group);

@@ -21,7 +21,7 @@ const SILENT_ROUNDS: u64 = AGENT_SILENT_MS / ROUND_MS;
 /// The most names in each list of one report. The rest go into the next report.
 const NAMES_MAX: usize = 100;
 
-/// The leader's command when silences begin or end.
+/// The command that the leader proposes when members stop or resume sending heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -31,8 +31,9 @@ pub struct Report {
 
 /// Finds silent members during one leader's term.
 ///
-/// It counts rounds, not time. So a leader that is new, was frozen or had a clock jump does not mark every member as
-/// silent, and an overloaded leader waits longer.
+/// The detector counts its own rounds instead of elapsed time. Otherwise a leader that is new, was frozen or had a
+/// clock jump would find every heartbeat overdue, and mark every member as silent. An overloaded leader runs fewer
+/// rounds, and therefore waits longer.
 #[derive(Debug, Default)]
 pub struct Detector {
     /// Each member's last heartbeat, and the rounds since it arrived.
@@ -67,10 +68,11 @@ fn first<'a>(names: impl Iterator<Item = &'a Name>) -> Vec<Name> {
     names.take(NAMES_MAX).cloned().collect()
 }
 
-/// Whether what a member last reported can be shown as current.
+/// Whether a member's last report can be shown as current.
 ///
-/// This normally follows State, so that displays and placement agree. The heartbeat's age is used instead only when a
-/// silence cannot be committed: without a leader, or before cluster version 11.
+/// The silences recorded in State normally decide this, so that the displayed status agrees with tenant placement. The
+/// heartbeat's age matters only when a silence cannot be committed, which is the case without a leader or before
+/// cluster version 11.
 pub fn is_current(state: &State, liveness: &AgentLiveness, member: &Name, now: Stamp) -> bool {
     let heartbeat = liveness.agents.get(member);
     !state.is_silent(member)

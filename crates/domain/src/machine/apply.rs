@@ -22,20 +22,20 @@ use crate::machine::request::SavedResult;
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::tenant::resolve::{self, Resolution};
 
-/// The most other operations that one change's audit record names.
+/// A change can start or end other operations. Its audit record names at most this many of them.
 const BESIDE_MAX: usize = 16;
 
-/// What an entry did.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Applied {
-    /// The state's revision after it; unchanged when nothing happened.
+    /// The state's revision after the entry. The revision stays the same if the entry changed nothing.
     pub revision: Revision,
     pub outcome: Result<Answer, Refusal>,
     /// Shared between the archive and the buffer that watchers read.
     pub events: Arc<[Event]>,
     pub record: Option<Arc<Record>>,
-    /// Ended operations that left State for the archive.
+    /// Ended operations that were removed from State, to be archived.
     pub retired: Vec<Operation>,
 }
 
@@ -68,7 +68,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
         Ok((_, _, given)) => answer(state.revision, Ok(given)),
         Err(refusal) => answer(state.revision, Err(refusal)),
     };
-    // Results are saved for a day. A full queue is temporary, so that refusal is not saved.
+    // Do not save a `QueueFull` refusal. A full queue is temporary, but retries would get the saved refusal for a day.
     let passes = matches!(applied.outcome, Err(Refusal::QueueFull { .. }));
     if let Some(key) = entry.request.as_ref().filter(|_| !passes) {
         let remembered = SavedResult {
@@ -115,17 +115,19 @@ fn check_still_authorized(state: &State, entry: &Entry) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a change of policies invalidates this actor's pending commands. It does so only for people and services, so
-/// that it cannot block agents' reports or a failover. Until the first policy is stored, every actor's policy revision
-/// is checked.
+/// Whether a policy change invalidates this actor's pending commands. Only the commands of people and services are
+/// invalidated, so that a policy change cannot block agents' reports or a failover. Until the first policy is stored,
+/// this returns true for every actor.
 fn depends_on_policies(state: &State, actor: &Actor) -> bool {
     let role = state.principals.get(actor.name()).map(|known| known.role);
     state.policy_rev <= 1 || role.is_some_and(|role| !matches!(role, Role::Node | Role::Agent))
 }
 
-/// Applies a command atomically. A command that checks everything before it changes anything runs in place. Any other
-/// runs on a clone, which replaces the state on success. Cloning is cheap, but every part that is modified afterwards
-/// must then be copied; running in place avoids most of that.
+/// Applies a command atomically.
+///
+/// Most commands run on a clone of the state, and the clone replaces the state on success. Cloning is cheap, but each
+/// part of the clone must be copied when it is modified. To avoid most of that copying, a command can run in place if
+/// it makes all of its checks before it changes anything.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
@@ -143,7 +145,8 @@ fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, C
     Ok((before, change, given))
 }
 
-/// The change that a command will make, if it is a frequent command that checks everything first and can run in place.
+/// The change that a command will make, if the command runs in place. Only frequent commands that make all of their
+/// checks first are listed here.
 fn checks_first(command: &Command) -> Option<Change> {
     match command {
         Command::UpdateTenant(order) => Some(Change::tenant(&order.tenant)),
@@ -151,13 +154,14 @@ fn checks_first(command: &Command) -> Option<Change> {
     }
 }
 
-/// What is recorded of the state before a change, to compare with the state after it.
+/// Facts about the state before a change, to compare with the state after the change.
 struct Baseline {
     object: Hash,
-    /// The tenants that the change may affect, with their resolutions before it.
+    /// The tenants that the change may affect, with their previous resolutions.
     resolved: Vec<(TenantId, Option<Resolution>)>,
     has_new_nodes: bool,
-    /// The change may have affected other operations: some were queued, or one passed its tenant to the next.
+    /// Whether the change may have affected other operations. This is possible if the queue was not empty, or if a
+    /// tenant's lock passed to another operation.
     touches_others: bool,
 }
 
@@ -179,7 +183,7 @@ impl Baseline {
     }
 }
 
-/// Whether the change passed the tenant to another operation.
+/// Whether the change passed its tenant's lock from one operation to another.
 fn passes_on(state: &State, next: &State, change: &Change) -> bool {
     let Some(id) = &change.tenant else {
         return false;
@@ -189,7 +193,7 @@ fn passes_on(state: &State, next: &State, change: &Change) -> bool {
     was.is_some() && is.is_some() && was != is
 }
 
-/// Turns a change into its revision, its audit record and its events.
+/// Raises the revision for a change, and creates the change's audit record and events.
 fn commit(
     before: &Baseline,
     state: &mut State,
@@ -249,8 +253,8 @@ fn record(
         outcome: outcome.to_owned(),
         reason: {
             let given = &entry.seed.reason;
-            // Before release 0.3, a detail replaced the caller's reason. Keep that for old entries, so that replaying
-            // them gives the same records.
+            // Before release 0.3, the detail replaced the caller's reason. Keep that behaviour for old entries, so
+            // that replaying them gives the same records.
             let has_both = state.cluster.version >= version::RELEASE_0_3 && !detail.ends_with(given.as_str());
             let summary = match detail.is_empty() {
                 true => given.clone(),
@@ -314,11 +318,12 @@ fn events(
         }
     }
     events.extend(change.operation.clone().map(Event::Operation));
-    // Skip the operations that are no longer in State. If many end at the same time, some are archived at once.
+    // Skip the operations that are no longer in State. If many operations end together, some of them are archived
+    // immediately.
     for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
-        // A tenant stops resolving when its deletion begins. Send that event here if a change of another tenant let the
-        // queued deletion begin.
+        // A tenant stops resolving when its deletion begins. A change to a different tenant can let a queued deletion
+        // begin. The loop above does not cover the tenant being deleted in that case, so send its event here.
         let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
         let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));
@@ -353,7 +358,7 @@ fn turned(before: &Baseline, state: &State, change: &Change) -> Vec<Arc<Operatio
     now.filter(|operation| Some(&operation.id) != change.operation.as_ref()).cloned().collect()
 }
 
-/// Describes those other operations for the audit record.
+/// Describes the other operations that a change started or ended, for the audit record.
 fn beside(turned: &[Arc<Operation>]) -> String {
     let summary = turned.iter().take(BESIDE_MAX).map(|operation| match operation.status {
         operation::Status::Undone => format!("; {} not possible", operation.id),

@@ -3,7 +3,7 @@
 /// The most bytes of items and separators in one line.
 const BYTES_MAX: usize = 4_000;
 
-/// Joins as many items as fit, and appends the number of those left out.
+/// Joins as many items as fit, and appends the number of omitted items.
 pub(crate) fn summarize(parts: impl ExactSizeIterator<Item = String>) -> String {
     let all = parts.len();
     let mut summary = String::new();

@@ -7,7 +7,8 @@ use crate::ids::Stamp;
 use crate::machine::command::Command;
 use crate::machine::request;
 
-/// One entry of the log. Unknown fields are errors: an older node must stop, not diverge.
+/// One entry of the log. An unknown field is an error, because an older node that ignored the field would diverge from
+/// the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
@@ -28,7 +29,7 @@ pub struct Entry {
 /// The current version of the entry format.
 pub const FORMAT: u16 = 1;
 
-/// Who proposed a command.
+/// The proposer of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Actor {
@@ -36,7 +37,7 @@ pub enum Actor {
     Founder,
     /// The leader's controllers.
     Pilot,
-    /// A caller without a certificate that presents a join token.
+    /// A caller that presents a join token and has no certificate.
     Joiner,
     /// A principal, by its SPIFFE id.
     Principal(String),

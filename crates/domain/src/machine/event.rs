@@ -1,4 +1,4 @@
-//! Watch events. All events of one change share its revision and are never split.
+//! The events that watchers receive. All events of one change have the same revision, and are delivered together.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub enum Event {
     Gone(TenantId),
     Operation(OperationId),
     Group(Name),
-    /// A principal's rights changed, so open streams are authorized again.
+    /// A principal's rights changed, so its open streams must be authorized again.
     Access(String),
     Node,
 }

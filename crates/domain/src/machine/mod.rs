@@ -1,7 +1,7 @@
 //! The state machine: State, the commands that change it, and the operations that they start.
 //!
-//! This module and the others depend on each other: State holds their data, and each command is applied by the module
-//! that it belongs to. Other crates change State only through [`crate::apply()`].
+//! This module and the crate's other modules depend on each other. State holds the other modules' data, and each of
+//! those modules applies its own commands. Other crates change State only through [`crate::apply()`].
 
 pub(crate) mod apply;
 pub(crate) mod audit_summary;

@@ -90,7 +90,8 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
-        // The CA is left out because it is large. `external` has the CAs' hashes, so a new CA changes the hash.
+        // Leave out the CA because it is large. A new CA still changes the result, because `external` includes each
+        // CA's hash.
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
         None => hash,
     };

@@ -1,7 +1,8 @@
-//! Why a command was refused. A refusal is the same on every node and changes nothing.
+//! The reasons for refusing a command. A refusal is the same on every node and changes nothing.
 //!
-//! A queued operation that cannot start stores its refusal's message in State, so released messages must not change.
-//! `stored_text` rewords them for display, and `reeve_proto::error` adds what to do next.
+//! A message must not change once it is released. If a queued operation is refused, the message is stored in State,
+//! which must be identical on nodes of different releases. `stored_text` rewords the messages for display, and
+//! `reeve_proto::error` adds advice on what to do next.
 
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ pub enum Refusal {
     NoCapacity {
         /// The requested region.
         region: Name,
-        /// shared or dedicated.
+        /// The tenant's class: shared or dedicated.
         class: String,
     },
     /// No such group.
@@ -67,7 +68,7 @@ pub enum Refusal {
     #[error("operation {operation} holds tenant {tenant}; wait for it or cancel it")]
     OperationInProgress {
         tenant: TenantId,
-        /// The operation that holds it.
+        /// The operation that holds the tenant.
         operation: OperationId,
     },
     /// The operation has already ended.
@@ -112,12 +113,12 @@ pub enum Refusal {
     /// No such node.
     #[error("no node {0}")]
     NodeNotFound(u64),
-    /// Too many nodes have full disks for a majority to store a change.
+    /// So many nodes have full disks that no majority can store a change.
     #[error(
         "the disks of nodes {0} are full: changes are refused, but reads still work; free disk space there"
     )]
     DiskFull(String),
-    /// Not every node is known to understand the command.
+    /// The command needs a higher cluster version, because some nodes may not support it.
     #[error(
         "{command} needs cluster version {needs}, and this cluster is at {is}: upgrade all nodes first{behind}"
     )]
@@ -131,7 +132,7 @@ pub enum Refusal {
         /// The nodes that prevent raising the version, if the answering node knows them.
         behind: String,
     },
-    /// A new node whose program cannot read this cluster's log.
+    /// A new node runs a release that cannot read this cluster's log.
     #[error(
         "the new node's program knows cluster versions {known}, and this cluster is at {is}: \
          install the program that the other nodes run"
@@ -142,7 +143,7 @@ pub enum Refusal {
         /// The version of this cluster.
         is: u32,
     },
-    /// An isolation finding prevents admitting the tenant's services.
+    /// The tenant's services cannot be admitted, because an isolation finding is open.
     #[error(
         "tenant {tenant} is not isolated: {finding} ({what}); repair it, and retry when the next isolation check, \
          within a minute, has closed the finding"
@@ -158,7 +159,7 @@ pub enum Refusal {
     QueueFull {
         /// A tenant, or the fleet.
         of: String,
-        /// How many may wait.
+        /// The limit on queued operations.
         max: usize,
     },
     /// The policies changed after the command was authorized.
@@ -176,16 +177,16 @@ pub enum Refusal {
     /// The approval's state does not allow the command.
     #[error("{0}")]
     ApprovalState(String),
-    /// A policy or a built-in safeguard forbids it.
+    /// A policy or a built-in safeguard forbids the command.
     #[error("{0}")]
     Forbidden(String),
-    /// No such backup store, or none where one is needed.
+    /// The named backup store does not exist, or the command needs a store and no store is configured.
     #[error("{0}")]
     StoreNotFound(String),
-    /// No such backup, or none that can be restored.
+    /// The named backup does not exist, or no backup can be restored.
     #[error("{0}; `reeve backup ls` shows what can be restored")]
     BackupNotFound(String),
-    /// An agent has not announced a step that the operation needs.
+    /// An agent has not reported support for a step that the operation needs.
     #[error("agent {agent} does not support the step {step}; upgrade agent {agent}")]
     AgentTooOld {
         agent: Name,

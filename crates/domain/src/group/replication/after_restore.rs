@@ -1,4 +1,5 @@
-//! Finds a group's newest member after a restore of the registry, which may have forgotten failovers.
+//! Finds the member with a group's newest commits after the registry is restored. A restored registry does not know
+//! about failovers that happened after its backup.
 //!
 //! The restore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its
 //! quorum, or when an election ends. Such an election needs every member, because any of them may have been the only
@@ -16,8 +17,8 @@ use crate::ids::Epoch;
 use crate::values::Name;
 
 impl Quorum {
-    /// Stands for the quorums that a restored registry has forgotten. It is recognizable because no real quorum is both
-    /// empty and synchronous.
+    /// A placeholder for the quorums that a restored registry has forgotten. It cannot be mistaken for a real quorum,
+    /// because no real quorum is both empty and synchronous.
     pub fn unknown() -> Quorum {
         Quorum { standbys: BTreeSet::new(), synchronous: true }
     }
@@ -29,8 +30,8 @@ impl Replication {
         self.quorums.contains(&Quorum::unknown())
     }
 
-    /// [`abandoned_epochs`](Self::abandoned_epochs), and the epoch up to which this member's own history is not
-    /// trusted.
+    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). If this member's history is distrusted, also returns the
+    /// last distrusted epoch.
     pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
         let mut epochs = self.abandoned_epochs();
         epochs.extend(self.distrusted.get(member));
@@ -44,7 +45,7 @@ impl Replication {
 }
 
 impl<'a> Planner<'a> {
-    /// Decides when the first election after a restore begins. `None`: the ordinary rules apply.
+    /// Decides when the first election after a restore begins. Returns `None` if the ordinary rules apply.
     pub(super) fn after_restore(&self) -> Option<Decision> {
         let replication = self.replication;
         let leader = replication.leader(self.group).and_then(|name| self.report(name));
@@ -52,12 +53,12 @@ impl<'a> Planner<'a> {
         if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
             return None;
         }
-        // Continue an election that began after the restore. The epochs show that one did: the restore raises only the
-        // group's epoch, and only an election makes the replication epoch equal to it again.
+        // If an election has begun since the restore, let it continue. The restore raises only the group's epoch, so
+        // the two epochs are equal only if an election has begun since.
         if !replication.has_primary() && replication.epoch == self.group.epoch {
             return None;
         }
-        // An election stops a primary that is alive, so start one only if it can succeed.
+        // An election stops any primary that is still running, so start the election only if it can succeed.
         let missing =
             self.missing(|name| self.seen.reports.get(name).is_some_and(|r| r.role != Role::Primary));
         if !missing.is_empty() {
@@ -71,7 +72,8 @@ impl<'a> Planner<'a> {
         })))
     }
 
-    /// The member with the newest WAL, once the others cannot have newer commits, or a person has accepted their loss.
+    /// Chooses the member with the newest WAL. Waits until no other member can have newer commits, or until an
+    /// operator accepts the loss of such commits.
     pub(super) fn choose_after_restore(&self, election: &Election) -> Result<(&'a Name, Lsn), Blocker> {
         let missing = self.missing(|name| self.position(name).is_some());
         let is_forced = election.cause == Cause::Forced;
@@ -101,9 +103,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The members that must be cloned again and are not marked yet: those that are absent, or last followed a
-    /// different leader than the candidate did. Such a member may have been promoted at the same position with the same
-    /// timeline number, and PostgreSQL could not tell the two histories apart.
+    /// The members that must be cloned again and are not yet marked as distrusted.
+    ///
+    /// A member must be cloned again if it is absent, or if it last followed a different leader than the candidate
+    /// did. Such a member may have been promoted at the same position and with the same timeline number as the
+    /// candidate. PostgreSQL could not tell the two histories apart.
     pub(super) fn members_to_distrust(&self, candidate: &Name) -> BTreeSet<Name> {
         let replication = self.replication;
         let wal_epoch = |name: &Name| self.position(name).map(|position| position.wal_epoch);
@@ -114,7 +118,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Whether every lease of an absent member has expired.
+    /// Whether any lease that an absent member might hold has expired.
     fn has_no_writer(&self) -> bool {
         let extends_lease =
             |report: &Report| report.role == Role::Standby && report.quiet_ms < LEASE_EXPIRED_MS;

@@ -1,4 +1,4 @@
-//! What operators can do to a group's members and its primary.
+//! Operators' commands that manage a group's members and its primary.
 
 use std::cmp::Reverse;
 
@@ -30,7 +30,7 @@ pub struct Manage {
     pub reason: String,
 }
 
-/// What to do.
+/// The action that a [`Manage`] command performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Action {
@@ -46,7 +46,7 @@ pub enum Action {
         duration_ms: u64,
     },
     Resume,
-    /// `None` returns to the default.
+    /// `None` resets the durability to the default.
     SetDurability(Option<Durability>),
     RemoveMember(Name),
     Reinit(Name),
@@ -63,7 +63,7 @@ pub enum Action {
 }
 
 impl Manage {
-    /// Whether committed writes may be lost because of it.
+    /// Whether this command may lose committed writes.
     pub fn accepts_data_loss(&self) -> bool {
         self.reason.starts_with(ACCEPTING_DATA_LOSS)
             || matches!(
@@ -176,8 +176,8 @@ impl Replication {
             Action::ForceDurability(durability) => {
                 self.durability = *durability;
                 let election = Election { cause: Cause::Forced, target: None, shutdown_lsn: None, began: at };
-                // Force an election only if the group still waits after a restore. It may have resumed since the
-                // registry's leader checked this command.
+                // Force an election only if the group is still waiting after a restore. The group may have resumed
+                // since the registry's leader checked this command.
                 if self.is_restored() {
                     self.apply(group, Transition::Elect(election), at, revision);
                 }
@@ -279,8 +279,8 @@ impl Replication {
     }
 }
 
-/// The standby that a switchover goes to: the named one, or the local one with the highest priority and the least lag.
-/// It must be streaming.
+/// Chooses the target of a switchover, which must be a streaming standby. If the operator named no target, chooses the
+/// standby in the primary's region that has the highest priority and the least lag.
 pub fn switchover_target(
     group: &Group,
     replication: &Replication,

@@ -1,7 +1,8 @@
 //! Refuses operators' commands that would discard acknowledged commits, unless the loss is accepted.
 //!
-//! The state machine checks this for a failover. The risk of the other commands depends on the members' reports, which
-//! are not in State, so the registry's leader checks those commands here before it proposes them.
+//! The state machine checks a failover command itself. It cannot check the other commands, because their risk depends
+//! on the members' reports, which are not in State. The registry's leader checks those commands here, before it
+//! proposes them.
 
 use super::commands::Action;
 use super::{Durability, Observation, Phase, Quorum, Replication, Role};
@@ -9,7 +10,7 @@ use crate::group::Group;
 use crate::machine::refusal::Refusal;
 use crate::values::Name;
 
-/// The action to propose, and whether it may discard acknowledged commits.
+/// Returns the action to propose, and whether that action may discard acknowledged commits.
 pub fn review(
     group: &Group,
     replication: &Replication,

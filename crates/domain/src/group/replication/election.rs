@@ -13,10 +13,10 @@ use crate::values::Name;
 
 /// How long an election waits for a running standby to report its position, before it chooses another member.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
-/// The grace period after an operator's command.
-/// It is longer because the operator wants a standby, not the old primary.
+/// Replaces `GRACE_MS` if an operator requested the election. The wait is longer because the operator wants a standby
+/// to be promoted, not the old primary.
 const REQUESTED_GRACE_MS: u64 = 20_000;
-/// How long a forced failover waits for the standbys that it does not promote to stop receiving WAL.
+/// How long a forced failover waits until the standbys other than its candidate stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
 /// How long a switchover waits for a second standby to report.
 const FOLLOWER_WAIT_MS: u64 = 500;
@@ -93,8 +93,9 @@ impl<'a> Planner<'a> {
             if let Some((name, position)) = best.filter(|_| self.is_fenced() || self.is_lease_expired()) {
                 return Ok((name, position.lsn));
             }
-            // No standby is known to have the final WAL. Refuse if the old primary is there to take over again. Also
-            // refuse if commits were asynchronous, because then only the old primary is known to have all of them.
+            // No standby is known to have the final WAL. Choose no standby if the old primary is available to take
+            // over again. Do the same if commits were asynchronous, because then only the old primary is known to
+            // have all of them.
             let is_old_alive = self.seen.reports.contains_key(&self.group.primary);
             if (is_old_alive && is_in_grace) || !self.replication.is_synchronous() {
                 return Err(Blocker::FinalWalMissing);
@@ -127,7 +128,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The member that a person named, or the local one with the newest WAL.
+    /// Chooses the member that the operator named, or else the standby with the newest WAL in the primary's region.
     fn forced_standby(&self, election: &Election) -> Choice<'a> {
         let is_eligible = |name: &Name| match &election.target {
             Some(target) => target == name,
@@ -175,9 +176,11 @@ impl<'a> Planner<'a> {
             && self.standbys().any(|name| is_late(name) && could_be_chosen(name))
     }
 
-    /// Whether a switchover should briefly wait for a second standby to report, although it needs only its target's
-    /// report. With that standby, the target has a quorum from the start. Without a quorum, the new primary must finish
-    /// a checkpoint before it can adopt one, which takes longer than this wait.
+    /// Whether a switchover should briefly wait for a second standby to report.
+    ///
+    /// The switchover needs only its target's report, but a second standby gives the new primary a quorum from the
+    /// start. Otherwise the new primary must finish a checkpoint before it can adopt a quorum, and the checkpoint
+    /// takes longer than this wait.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
         let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
@@ -238,7 +241,7 @@ impl<'a> Planner<'a> {
         self.seen.lease_age_ms >= self.replication.lease.expired_ms()
     }
 
-    /// Whether a member's last report, from any epoch, was as a standby.
+    /// Whether a member's last report, from any epoch, shows it as a standby.
     fn is_standby(&self, name: &Name) -> bool {
         self.seen.reports.get(name).is_some_and(|report| report.role == Role::Standby)
     }

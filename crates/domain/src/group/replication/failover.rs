@@ -57,7 +57,7 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     Ok(change)
 }
 
-/// Whether the promotion under way replaces a primary that was shut down on purpose, for a restart or through its
+/// Whether the current promotion replaces a primary that was shut down on purpose, for a restart or through its
 /// agent. Such a promotion is recorded as a switchover afterwards. The election itself keeps the cause
 /// `PrimaryStopped`, so that a pause of automatic failover still applies to it.
 fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
@@ -79,7 +79,7 @@ fn record_as_switchover(state: &mut State, group: &Name) {
     }
 }
 
-/// Who asked for the restart, if the primary has shut down for one.
+/// If the primary has shut down for a restart, returns the requester of that restart.
 fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
     let group = state.groups.get(&order.group)?;
     let has_shut_down =
@@ -90,7 +90,7 @@ fn restart_requester(state: &State, order: &Advance) -> Option<Requester> {
     state.group_configs.get(&group.name)?.restart_requester.clone().filter(|_| is_restart)
 }
 
-/// Records who requested the change of primary. Does nothing unless one is under way.
+/// Records the requester of a change of primary, if such a change is in progress.
 fn set_requester(state: &mut State, group: &Name, requester: Requester) {
     if state.cluster.version >= version::RELEASE_0_2
         && !state.is_steady(group)
@@ -125,7 +125,7 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
     Ok(change)
 }
 
-/// Whether the planner would replace the primary if it were lost now, while these standbys are up.
+/// Whether the planner would fail over if the primary were lost now. `is_up` selects the standbys that are running.
 pub fn can_fail_over(
     group: &Group,
     replication: &Replication,
@@ -150,8 +150,8 @@ pub fn can_fail_over(
         && matches!(decision, Decision::Commit(Transition::Elect(_)))
 }
 
-/// Whether operators count on an automatic failover:
-/// the group has a standby in its region that may be promoted, and is not paused.
+/// Whether operators expect the group to fail over automatically. They do if the group has a promotable standby in its
+/// region and failover is not paused.
 pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
     let mut standbys = group.standbys();
     standbys.any(|m| replication.share_region(&m.name, &group.primary) && group.is_promotable(&m.name))

@@ -1,7 +1,8 @@
 //! Tracks the members that a restored registry does not know, because they joined after its backup.
 //!
-//! The registry learns their names from the members that it does know. It then waits for them as for any absent member,
-//! until they join again, a running primary confirms its quorum, or an operator accepts the loss of their commits.
+//! The registry learns the forgotten members' names from the reports of known members. It then waits for the forgotten
+//! members, as it does for any absent member. The wait ends when they join again, when a running primary confirms its
+//! quorum, or when an operator accepts the loss of their commits.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,8 @@ impl Replication {
     }
 
     pub(super) fn await_members(&mut self, names: BTreeSet<Name>, revision: Revision) {
-        // A group that had never had a standby had no replication state, so the restore could not mark it as restored.
+        // The restore cannot mark a group that has no replication state, so mark it here. A group has no such state
+        // until it gets its first standby.
         if !self.is_restored() {
             self.forget_quorum(revision);
         }

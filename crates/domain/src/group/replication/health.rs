@@ -6,12 +6,13 @@ use super::plan::Planner;
 use super::{Blocker, Cause, Decision, Durability, Phase, Report, Role};
 use crate::values::Name;
 
-/// A strict primary that has reached no standby for this long is replaced. Shorter network stalls are tolerated.
+/// The primary of a strict group is replaced if it reaches no standby for this long. Shorter network stalls are
+/// tolerated.
 const CUT_OFF_MS: u64 = 10_000;
 
 impl Planner<'_> {
-    /// Whether a primary that still runs cannot commit, and a standby could. An election stops the primary, so one
-    /// begins only if a healthy standby can be promoted.
+    /// Whether to replace a primary that is running but cannot commit. An election stops the primary, so this is true
+    /// only if a healthy standby can be promoted.
     pub(super) fn should_replace(&self, primary: &Report) -> bool {
         let quorum = self.replication.wanted_quorum().standbys;
         let is_standby = |name: &Name| self.report(name).is_some_and(|report| report.role == Role::Standby);
@@ -32,8 +33,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether the primary of a strict group has lost contact with all standbys in its region. At least two of them
-    /// must be healthy: one to be promoted, and one to be the new primary's synchronous standby.
+    /// Whether the primary of a strict group has lost contact with all standbys in its region. Returns true only if at
+    /// least two of those standbys are healthy: one to be promoted, and one to be the new primary's synchronous
+    /// standby.
     fn is_cut_off(&self, primary: &Report) -> bool {
         let (replication, name) = (self.replication, &self.group.primary);
         let local = || {
@@ -63,15 +65,15 @@ impl Planner<'_> {
     }
 
     /// Whether a member's WAL position counts in an election. A standby that was promoted by hand may have the longest
-    /// WAL and still lack commits. The old primary always has them all.
+    /// WAL and still lack commits. The old primary always has every commit.
     pub(super) fn has_valid_position(&self, name: &Name, report: &Report) -> bool {
         let is_forced = matches!(&self.replication.phase, Phase::Electing(election)
             if election.cause == Cause::Forced && election.target.as_ref() == Some(name));
         report.left_history_at.is_none() || *name == self.group.primary || is_forced
     }
 
-    /// Whether this standby has diverged from the primary, and another standby has all the WAL that this one had
-    /// acknowledged before it diverged.
+    /// Whether this standby has diverged from the primary, but all the WAL that it acknowledged before diverging is
+    /// also on another standby.
     pub(super) fn is_superseded(&self, name: &Name) -> bool {
         let members = self.replication.quorums.iter().flat_map(|quorum| &quorum.standbys);
         let reports = members.filter_map(|member| self.report(member));

@@ -10,10 +10,10 @@ use crate::machine::refusal::Refusal;
 
 /// The capability that an agent reports if it uses its group's lease length.
 pub const CAPABILITY: &str = "short_lease";
-/// The allowed lengths. The default is the longest, so it is safe to assume for any primary.
+/// The allowed lease lengths. The default is the longest, so it is safe to assume the default for any primary.
 pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=LEASE_MS;
 
-/// How long a group's primary may accept writes after it began a renewal that succeeded.
+/// How long a group's primary may accept writes, measured from the start of its last successful lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Lease {
@@ -65,7 +65,7 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
     }
 }
 
-/// The transition that records the lease length in the primary's report. Changing the length raises the quorum's
+/// The transition that stores the lease length that the primary reports. Changing the length raises the quorum's
 /// revision, so a report that confirms the current revision reflects the latest length.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
     let Lease { wanted_ms, in_force_ms } = replication.lease;

@@ -5,7 +5,7 @@
 //!                              ▲───────────┘ the candidate failed
 //! ```
 //! Each member sends a [`Report`] twice a second and gets its group's [`Replication`] in return. The registry's leader
-//! passes the reports to [`plan`], and commits the [`Transition`] that it returns.
+//! passes the reports to [`plan`], and commits the resulting [`Transition`].
 
 mod after_restore;
 pub mod commands;
@@ -42,30 +42,32 @@ pub const MEMBERS_MAX: usize = 5;
 /// The most promotions that a group's history keeps.
 pub const HISTORY_MAX: usize = 50;
 
-/// The replication state of one group. A group that never had a second member has none.
+/// The replication state of one group. It is created when the group gets its second member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Replication {
-    /// The group's epoch when the last election began. Fencing raises the group's epoch, but not this.
+    /// The group's epoch when the last election began. Fencing raises the group's epoch, but leaves this field
+    /// unchanged.
     pub epoch: Epoch,
     pub phase: Phase,
-    /// `None`: the default for the number of members.
+    /// `None` selects the default, which depends on the number of members.
     pub durability: Option<Durability>,
     /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary
-    /// should use the last one; the others are dropped once it confirms that it does.
+    /// should use the last quorum. Once the primary confirms that quorum, the older quorums are dropped.
     pub quorums: Vec<Quorum>,
-    /// When the wanted quorum last changed. The primary confirms a quorum by reporting this revision.
+    /// The revision at which the wanted quorum last changed. The primary confirms a quorum by reporting this revision.
     pub quorum_revision: Revision,
     /// Each member's region.
     pub regions: BTreeMap<Name, Name>,
     /// Standbys that clients may read from.
     pub readable: BTreeSet<Name>,
-    /// The last request to clone each member again.
+    /// For each member, the revision of the last request to clone it again.
     pub reinit: BTreeMap<Name, Revision>,
     pub pause: Option<Pause>,
-    /// Oldest first.
+    /// The group's promotions, oldest first.
     pub history: Vec<Promotion>,
-    /// The newest epoch whose timeline number may have been reused, in a case that `history` does not show.
+    /// The newest epoch whose timeline number may have been reused. Covers only the cases that cannot be derived from
+    /// `history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
     /// For each member, the end of the diverged WAL that an operator has dismissed.
@@ -76,14 +78,14 @@ pub struct Replication {
     pub distrusted: BTreeMap<Name, Epoch>,
     #[serde(default, skip_serializing_if = "Forgotten::is_empty")]
     pub forgotten: Forgotten,
-    /// Who asked for the change of primary that is under way.
+    /// The requester of the change of primary that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<Requester>,
     #[serde(default, skip_serializing_if = "lease::Lease::is_default")]
     pub lease: lease::Lease,
 }
 
-/// Who asked for a change of primary, and why.
+/// The actor that requested a change of primary, and the reason given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Requester {
@@ -91,10 +93,10 @@ pub struct Requester {
     pub reason: String,
 }
 
-/// The actor of the changes of primary that no person asked for.
+/// The actor that is recorded for an automatic change of primary.
 pub const AUTOMATIC: &str = "registry";
 
-/// What a commit waits for.
+/// Whether a group's commits wait for standbys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Durability {
     /// Commits always wait for standbys. Without a standby, writes stop.
@@ -109,23 +111,24 @@ pub enum Durability {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Quorum {
-    /// If there are none, the primary needs no lease, and only a person can replace it.
+    /// If this set is empty, the primary needs no lease, and only an operator can replace the primary.
     pub standbys: BTreeSet<Name>,
-    /// Whether commits wait for them.
+    /// Whether commits wait for these standbys.
     pub synchronous: bool,
 }
 
-/// Where a group is between one primary and the next.
+/// A group's phase in the process of changing its primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Phase {
     /// The primary admits clients.
     Steady,
-    /// The primary is to shut down cleanly.
+    /// The primary must shut down cleanly.
     Switchover { target: Name },
-    /// Every member is to stop writing and receiving WAL, and to report its position.
+    /// Every member must stop writing and receiving WAL, and then report its position.
     Electing(Election),
-    /// The candidate is to promote itself and confirm the quorum, without admitting clients. The others follow it.
+    /// The candidate must promote itself and confirm the quorum, without admitting clients. The other members follow
+    /// the candidate.
     Promoting { election: Election, candidate: Name, position: Lsn, quorum: Quorum },
 }
 
@@ -134,25 +137,27 @@ pub enum Phase {
 #[serde(deny_unknown_fields)]
 pub struct Election {
     pub cause: Cause,
-    /// The member that a person named.
+    /// The member that an operator asked to promote.
     pub target: Option<Name>,
-    /// Where the old primary's shutdown checkpoint begins, if it shut down cleanly. Nothing follows that record.
+    /// The start of the old primary's shutdown checkpoint, if the primary shut down cleanly. That checkpoint is the
+    /// last record in its WAL.
     pub shutdown_lsn: Option<Lsn>,
     /// When the group lost its primary.
     pub began: Stamp,
 }
 
-/// What started an election.
+/// The cause of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// PostgreSQL no longer runs as a primary, or is stopped by the election because clients cannot commit.
+    /// PostgreSQL no longer runs as a primary. Also used when clients cannot commit and the election itself stops the
+    /// primary.
     PrimaryStopped,
     /// Neither the registry nor the standbys have had contact with the primary for the length of a lease.
     PrimaryLost,
     Switchover,
-    /// A person asked for a failover that loses nothing.
+    /// An operator requested a failover without data loss.
     Manual,
-    /// A person asked for a failover, and accepted the loss of data.
+    /// An operator requested a failover, and accepted the loss of data.
     Forced,
 }
 
@@ -175,11 +180,12 @@ pub struct Promotion {
     pub to: Name,
     /// The end of the candidate's WAL when it was chosen.
     pub position: Lsn,
-    /// The new primary's timeline. `None`: the promotion was abandoned, and no client wrote in this epoch.
+    /// The new primary's timeline. `None` means that the promotion was abandoned, and that no client wrote in this
+    /// epoch.
     pub timeline: Option<u32>,
     pub began: Stamp,
     pub ended: Stamp,
-    /// `None`: it was automatic, or it is from before cluster version 10.
+    /// `None` if the promotion was automatic, or happened before cluster version 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<Requester>,
 }
@@ -251,7 +257,7 @@ impl Replication {
         })
     }
 
-    /// Whether both are members, in one region.
+    /// Whether `one` and `other` are members in the same region.
     pub fn share_region(&self, one: &Name, other: &Name) -> bool {
         let region = self.regions.get(one);
         region.is_some() && region == self.regions.get(other)
@@ -273,10 +279,12 @@ impl Replication {
         self.pause.as_ref().is_some_and(|pause| now < pause.until)
     }
 
-    /// The epochs of promotions that the next promoted member may have missed. Both promotions may then have chosen the
-    /// same timeline number, which misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a
-    /// later epoch than all of these. That holds even if the member's agent never saw such an epoch, because a
-    /// standby's PostgreSQL follows its upstream to a new timeline by itself.
+    /// The epochs whose timeline number may have been used twice.
+    ///
+    /// If a member misses a promotion and is promoted next, it may choose the same timeline number again, which
+    /// misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later epoch than all of the
+    /// returned epochs. This applies even if the member's agent never saw such an epoch, because a standby's
+    /// PostgreSQL follows its upstream to a new timeline by itself.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),
@@ -297,7 +305,7 @@ impl Replication {
         Some(history.rfind(|promotion| promotion.cause == Cause::Forced)?.epoch)
     }
 
-    /// Makes a quorum the wanted one.
+    /// Sets the quorum that the primary or candidate should use.
     fn want_quorum(&mut self, wanted: Quorum, revision: Revision) {
         self.quorum_revision = revision;
         if let Phase::Promoting { quorum, .. } = &mut self.phase {
@@ -308,10 +316,11 @@ impl Replication {
         }
     }
 
-    /// Marks the quorum as unknown, as after a restore of the registry. The primary may be using any quorum, so no
-    /// standby is safe to promote until the primary has confirmed one.
+    /// Marks the quorum as unknown, for example after a restore of the registry. The primary may be using any quorum,
+    /// so no standby is safe to promote until the primary has confirmed its quorum.
     pub fn forget_quorum(&mut self, revision: Revision) {
-        // Drop the abandoned promotions. Clients may have written since, so their candidates may no longer be safe.
+        // Drop the abandoned promotions. Their candidates may no longer be safe to promote, because clients may have
+        // written in the meantime.
         while let Some(attempt) = self.history.pop_if(|promotion| promotion.timeline.is_none()) {
             self.abandoned = self.abandoned.max(Some(attempt.epoch));
         }

@@ -49,13 +49,13 @@ pub enum Blocker {
     Promoting(Name),
     /// A strict group admits no client until a standby streams from its new primary.
     NeedsStandby(Name),
-    /// A member knows of an election after the backup that the registry was restored from.
+    /// The registry was restored from a backup, and a member knows of an election that happened after that backup.
     UnknownEpoch,
-    /// The registry was restored, and these members may have commits that it does not know of.
+    /// The registry was restored, and these members may have commits that no other member has.
     Restored(BTreeSet<Name>),
     /// Like `Restored`, for members that joined after the backup. They must join again.
     Forgotten(BTreeSet<Name>),
-    /// Only members that are never promoted are known to have every acknowledged commit.
+    /// The only members that are known to have every acknowledged commit are configured never to be promoted.
     NeverPromoted,
 }
 
@@ -100,6 +100,7 @@ impl fmt::Display for Blocker {
             Blocker::NeedsStandby(name) => {
                 write!(f, "the group is strict, and no standby streams from {name} yet")
             }
+            // A member reports a later epoch than the registry knows, and that epoch's primary has not reported.
             Blocker::UnknownEpoch => write!(
                 f,
                 "a member took part in an election that the restored registry does not know, and no newer primary reports"
@@ -157,7 +158,8 @@ impl<'a> Planner<'a> {
                 began: self.now,
             }))
         };
-        // A short lease can expire while the primary's last report is still kept. That report is then ignored.
+        // A short lease can expire before the registry's leader discards the primary's last report. Ignore the report
+        // in that case.
         let lease = self.replication.lease;
         let is_outdated = lease.in_force_ms < LEASE_MS && self.seen.lease_age_ms >= lease.expired_ms();
         let report = self.report(primary);
@@ -184,7 +186,7 @@ impl<'a> Planner<'a> {
             Some(report) if target.is_some() => elect(Cause::Switchover, report.shutdown_lsn),
             Some(report) => elect(Cause::PrimaryStopped, report.shutdown_lsn),
             None if self.seen.lease_age_ms < lease.expired_ms() => Decision::Healthy,
-            // An election stops a primary that is alive, so start one only if it can succeed.
+            // An election stops any primary that is still running, so start the election only if it can succeed.
             None => match self.can_replace_lost_primary() {
                 Ok(()) => elect(Cause::PrimaryLost, None),
                 Err(blocker) => Decision::Wait(blocker),
@@ -218,7 +220,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Keeps the quorum and the readable standbys in line with what the primary sees.
+    /// Updates the quorum and the readable standbys to match the primary's report.
     fn maintain(&self, report: &Report) -> Option<Transition> {
         let (replication, primary) = (self.replication, &self.group.primary);
         let quorum = self.next_quorum(primary, report);
@@ -276,7 +278,8 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// Checks that these members have every acknowledged commit, and that the primary can commit nothing without them.
+    /// Checks that the members selected by `is_present` together have every acknowledged commit, and that the primary
+    /// cannot commit without them.
     pub(super) fn check_quorums(&self, is_present: impl Fn(&Name) -> bool) -> Result<(), Blocker> {
         let may_lose = self.replication.durability_for(&self.group.primary) == Durability::Async;
         for quorum in &self.replication.quorums {
@@ -318,13 +321,13 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A member's report, if it is of the current epoch.
+    /// A member's report, if it is from the current epoch.
     pub(super) fn report(&self, name: &Name) -> Option<&'a Report> {
         let report = self.seen.reports.get(name);
         report.filter(|report| report.epoch == self.replication.epoch)
     }
 
-    /// Whether any lease that the primary got from this standby has expired.
+    /// Whether every lease that the primary got from this standby has expired.
     pub(super) fn is_quiet(&self, name: &Name) -> bool {
         self.report(name).is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
     }

@@ -1,4 +1,4 @@
-//! What members report about their PostgreSQL. The registry's leader keeps it in memory.
+//! Members' reports about their PostgreSQL servers. The registry's leader keeps the reports in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,9 +24,9 @@ pub enum Role {
     /// PostgreSQL has no process left, and will not start as a primary without the registry's order.
     #[default]
     Stopped,
-    /// It runs as a primary, or may be doing so, as while it is being promoted or stopped.
+    /// PostgreSQL is or may be running as a primary. This includes the time while it is being promoted or stopped.
     Primary,
-    /// It runs, or is starting, as a standby.
+    /// PostgreSQL is running or starting as a standby.
     Standby,
     Cloning,
     Rewinding,
@@ -43,56 +43,60 @@ pub struct Position {
 /// One member's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The newest [`Replication::epoch`](super::Replication::epoch) that the member has saved. It ignores older epochs.
+    /// The newest [`Replication::epoch`](super::Replication::epoch) that the member has saved. The member ignores
+    /// older epochs.
     pub epoch: Epoch,
     pub role: Role,
     pub timeline: u32,
-    /// Set during an election, once the member has stopped receiving WAL and has replayed all that it has. Never set
-    /// from the start of a clone or rewind until the member has caught up, because it may then lack WAL that it once
-    /// acknowledged.
+    /// Set during an election, once the member has stopped receiving WAL and has replayed all of its WAL.
+    ///
+    /// After a clone or rewind starts, this stays `None` until the member has caught up. Until then, the member may
+    /// lack WAL that it once acknowledged.
     pub position: Option<Position>,
-    /// For a standby: it has received no WAL for at least this long.
+    /// For a standby: a lower bound on the time since it last received WAL.
     pub quiet_ms: u64,
     /// For a primary that shut down cleanly: where its shutdown checkpoint begins.
     pub shutdown_lsn: Option<Lsn>,
-    /// A candidate has given up its promotion in this epoch.
+    /// For a candidate: whether it has given up its promotion in this epoch.
     pub promotion_failed: bool,
-    /// For a primary: the revision of its quorum. Set once it uses no other quorum, and the standbys in this quorum
-    /// have flushed all WAL from before the change.
+    /// For a primary: the revision of its quorum. Set once the primary uses only this quorum, and the quorum's
+    /// standbys have flushed all WAL that was written before the quorum changed.
     pub quorum_revision: Option<Revision>,
-    /// A new client could not log in and commit, or a standby does not replay its primary's WAL.
+    /// True if a new client would be unable to log in and commit, or if a standby does not replay its primary's WAL.
     pub is_unhealthy: bool,
-    /// For a standby that has diverged, as after a manual promotion: the position after which it acknowledged no WAL.
+    /// Set if a standby has diverged, for example after a manual promotion. The standby acknowledged no WAL after this
+    /// position.
     pub left_history_at: Option<Lsn>,
     /// For a primary: the status of every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
     /// For a primary: its lease lasts at most this long after a renewal. 0 means the default.
     pub lease_ms: u64,
-    /// The other members in the last topology that it has saved.
+    /// The other members in the last topology that this member saved.
     pub peers: BTreeSet<Name>,
 }
 
 /// A standby as its primary sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StandbyStatus {
-    /// It is connected and past its initial catch-up.
+    /// Whether the standby is connected and has finished its initial catch-up.
     pub streaming: bool,
-    /// How long it has not been streaming, or has left a heartbeat unflushed.
+    /// How long the standby has been stalled. It is stalled while it is not streaming or has not flushed a heartbeat.
     pub stalled_ms: u64,
-    /// WAL that it has not flushed.
+    /// The amount of WAL that the standby has not flushed.
     pub flush_lag_bytes: u64,
-    /// WAL that it has not replayed.
+    /// The amount of WAL that the standby has not replayed.
     pub replay_lag_bytes: u64,
 }
 
-/// What the registry's leader knows about one group.
+/// The reports and timers that the registry's leader keeps for one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
     /// The latest report of each member, if it arrived within [`LEASE_EXPIRED_MS`](super::LEASE_EXPIRED_MS).
     pub reports: BTreeMap<Name, Report>,
     /// For how long this leader has been collecting reports.
     pub leader_age_ms: u64,
-    /// The time since the group's primary last reported itself as [`Role::Primary`], which renews its lease. It is at
-    /// most `leader_age_ms`, because the previous leader may have renewed the lease.
+    /// The time since the group's primary last renewed its lease by reporting itself as [`Role::Primary`]. The value
+    /// is capped at `leader_age_ms`, because the previous leader may have renewed the lease just before this leader
+    /// took over.
     pub lease_age_ms: u64,
 }

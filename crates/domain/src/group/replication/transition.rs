@@ -17,7 +17,7 @@ use crate::values::Name;
 
 const UPDATE_REASON: &str = "PostgreSQL was updated";
 
-/// One step of a group's replication state.
+/// One change to a group's replication state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Transition {
@@ -48,7 +48,7 @@ pub enum Transition {
     Distrust(BTreeSet<Name>),
     /// After a restore of the registry, the group waits for these members, which joined after the registry's backup.
     AwaitMembers(BTreeSet<Name>),
-    /// Begins a switchover, because the primary's programs were replaced.
+    /// Begins a switchover, because an update replaced the primary's PostgreSQL binaries.
     SwitchOverForUpdate {
         target: Name,
     },
@@ -68,13 +68,14 @@ pub enum Transition {
 #[serde(deny_unknown_fields)]
 pub struct Advance {
     pub group: Name,
-    /// The group's `modified` when this was planned. Any change to the replication state changes `modified`.
+    /// The group's `modified` revision at the time the transition was planned. Any change to the replication state
+    /// raises `modified`.
     pub planned_at: Revision,
     pub transition: Transition,
 }
 
 impl Transition {
-    /// Its action and detail in the audit log.
+    /// The transition's action and detail for the audit log.
     pub fn summary(&self) -> (&'static str, String) {
         let list = |names: &BTreeSet<Name>| names.iter().map(Name::as_str).collect::<Vec<_>>().join(" ");
         match self {
@@ -198,8 +199,8 @@ impl Replication {
             }
             Transition::SetReadable(names) => self.readable = names,
             Transition::Adopt { primary, epoch } => {
-                // The adopted primary's quorum is not known. Until it is, use every standby in the primary's region, so
-                // that commits stay synchronous.
+                // The adopted primary's quorum is not known yet. For now, use every standby in the primary's region,
+                // so that commits stay synchronous.
                 let mut standbys: BTreeSet<Name> = self.regions.keys().cloned().collect();
                 standbys.retain(|name| *name != primary && self.share_region(name, &primary));
                 let synchronous = !standbys.is_empty() && self.wanted_quorum().synchronous;

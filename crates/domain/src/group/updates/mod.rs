@@ -1,5 +1,5 @@
-//! Plans automatic restarts: after a minor update has replaced PostgreSQL's programs, or when change streams need
-//! `wal_level = logical`. The standbys restart first, then the primary.
+//! Plans automatic restarts. A restart is due after a minor update has replaced PostgreSQL's binaries, or when change
+//! streams need `wal_level = logical`. The standbys restart first, then the primary.
 
 pub mod software;
 pub mod window;
@@ -19,7 +19,7 @@ pub enum Step<'a> {
     SwitchOverTo(&'a Name),
 }
 
-/// Whether a member runs other programs than those that are installed on its host.
+/// Whether a member's PostgreSQL binaries were replaced on disk after the server started.
 pub fn is_outdated(member: &Member) -> bool {
     member.facts.config.as_ref().is_some_and(|status| status.programs_replaced)
 }
@@ -34,7 +34,7 @@ pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool
         && wal_level.is_some_and(|it| it.state == SettingState::PendingRestart && it.running == "replica")
 }
 
-/// Why a group may not be restarted automatically now. `None` if it may be.
+/// The reason why a group must not be restarted automatically now, or `None` if a restart is allowed.
 pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
     let maintenance = state.group_configs.get(&group.name).map(|config| &config.maintenance);
     if maintenance.is_some_and(|maintenance| maintenance.restarts_off) {

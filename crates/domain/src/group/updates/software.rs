@@ -1,4 +1,5 @@
-//! What is installed with a member's PostgreSQL, and the groups whose members would sort text differently.
+//! Describes the software that is installed with a member's PostgreSQL, and detects groups whose members would sort
+//! text differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use crate::group::Group;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Software {
-    /// The version of libc's collations. Empty if PostgreSQL has none with a version.
+    /// The version of libc's collations. Empty if PostgreSQL has no versioned libc collation.
     pub libc_collation: String,
     /// The version of ICU's root collation. Empty without ICU.
     pub icu_collation: String,
@@ -29,8 +30,10 @@ pub const COLLATION_LIBRARIES: [(&str, CollationVersion); 2] = [
     ("libc", |software| software.libc_collation.as_str()),
 ];
 
-/// Lists each member's version of the collation libraries that differ within a group. A standby uses indexes that its
-/// primary sorted, so with another version it may give wrong results. Members that report no version are left out.
+/// Finds the collation libraries whose version differs within a group, and lists each member's version. Members that
+/// report no version are left out.
+///
+/// A standby uses indexes that its primary sorted, so a standby with a different version may return wrong results.
 pub fn collation_mismatch(group: &Group) -> Option<String> {
     let differing = COLLATION_LIBRARIES.iter().filter_map(|(library, version_of)| {
         let members = group.members.iter();

@@ -16,7 +16,7 @@ const FIRST_WEEKDAY: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Window {
-    /// The days on which it begins; bit 0 is Monday.
+    /// A bit mask of the days on which the window begins. Bit 0 is Monday.
     days: u8,
     /// Minutes since midnight.
     begins: u16,

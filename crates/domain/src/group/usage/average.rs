@@ -1,4 +1,5 @@
-//! Averages each tenant's load on its primary over about an hour. The average follows a tenant to another group.
+//! Averages each tenant's load on its primary over about an hour. A tenant keeps its average when it moves to another
+//! group.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +9,12 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Older load fades with this time constant.
+/// The time constant of the moving average.
 const WINDOW_MS: u64 = 3_600_000;
 /// The time that a group's first report covers.
 const SAMPLE_MS: u64 = 5_000;
 
-/// What the leader has learned from the primaries' reports.
+/// The averages that the leader has computed from the primaries' reports.
 #[derive(Clone, Debug, Default)]
 pub struct Averages {
     groups: BTreeMap<Name, Watched>,
@@ -27,13 +28,13 @@ struct Watched {
     window_ms: u64,
 }
 
-/// One tenant's figures.
+/// One tenant's average load and database size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Average {
     at: Stamp,
     /// The mean number of statements that ran at once.
     pub query_seconds: f64,
-    /// As last reported.
+    /// The database's size in the last report.
     pub size_bytes: Option<u64>,
 }
 
@@ -65,7 +66,7 @@ impl Averages {
         }
     }
 
-    /// A tenant's figures, if they are recent.
+    /// A tenant's average, if it was updated recently.
     pub fn of(&self, tenant: &TenantId, now: Stamp) -> Option<Average> {
         let average = self.tenants.get(tenant).copied();
         average.filter(|average| now.millis_since(average.at) <= FRESH_MS)

@@ -1,4 +1,4 @@
-//! Judges a disk by its free space, and by how fast that shrinks.
+//! Rates a disk by its free space, and by how fast the disk is filling.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -34,14 +34,14 @@ impl fmt::Display for Purpose {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disk {
     pub purpose: Purpose,
-    /// 0: it could not be read.
+    /// 0 if the disk's size could not be read.
     pub size_bytes: u64,
     pub free_bytes: u64,
     pub min_free_bytes: u64,
     pub full_in_s: Option<u64>,
 }
 
-/// How urgently a disk needs space. The worst sorts last.
+/// How urgently a disk needs space. The most urgent level sorts last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Ok,
@@ -55,12 +55,12 @@ pub fn default_min_free(size_bytes: u64) -> u64 {
 }
 
 impl Disk {
-    /// `None` if it could not be read.
+    /// The disk's level, or `None` if the disk's size could not be read.
     pub fn level(&self) -> Option<Level> {
         if self.size_bytes == 0 {
             return None;
         }
-        // An import fills any disk fast for a while, so the forecast counts only once much of the disk is used.
+        // Ignore the forecast until much of the disk is used, because a data import briefly makes any disk fill fast.
         let is_filling = self.free_bytes < self.size_bytes / 2 && self.free_bytes / 20 < self.min_free_bytes;
         let is_full_within = |hours: u64| is_filling && self.full_in_s.is_some_and(|s| s < hours * HOUR_S);
         Some(if self.free_bytes < self.min_free_bytes / 4 || is_full_within(2) {
@@ -84,7 +84,7 @@ impl Trend {
     /// Adds a sample, and returns the seconds until the disk is full. The rate is a least-squares fit, since WAL and
     /// temporary files come and go.
     pub fn add(&mut self, now_s: u64, free_bytes: u64) -> Option<u64> {
-        // After a disk was enlarged or cleaned up, its history would hide the present rate for an hour.
+        // Start over after a disk is enlarged or cleaned up. The old samples would distort the rate for an hour.
         if self.samples.iter().all(|(_, free)| free_bytes / 2 > *free) {
             self.samples.clear();
         }

@@ -1,4 +1,4 @@
-//! Disk space, connections and load: what agents measure, and what follows from it.
+//! Agents' measurements of disk space, connections and load, and the averages and shortages that are derived from them.
 //!
 //! Measurements stay in the leader's memory. Only a tenant's limits and a group's shortage are in State.
 
@@ -21,8 +21,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
-/// The capability that an agent reports if it lists the largest tables, and checks a session's start times before
-/// signalling it.
+/// The capability that an agent reports if it can list the largest tables, and checks a session's start times before
+/// it signals that session.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;
@@ -75,17 +75,18 @@ pub struct Load {
     pub lock_waits: u32,
     pub oldest_transaction_s: u64,
     pub size_bytes: Option<u64>,
-    /// PostgreSQL refuses its inserts and updates.
+    /// Whether PostgreSQL refuses inserts and updates in this database.
     pub growth_blocked: bool,
 }
 
-/// What one member measured.
+/// One member's measurements.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
     pub disks: Vec<Disk>,
     /// The lowest number of connections in the last 30 seconds, so that a burst does not count.
     pub connections: u32,
-    /// The connections available to tenants. 0: PostgreSQL did not answer, and only `disks` is known.
+    /// The number of connections available to tenants. 0 means that PostgreSQL did not answer, and that only `disks`
+    /// is known.
     pub connection_limit: u32,
     pub databases: BTreeMap<TenantId, Load>,
 }
@@ -106,7 +107,7 @@ pub(crate) fn is_near_limit(used: u32, limit: u32) -> bool {
 pub struct Reports(BTreeMap<Name, (Stamp, Report)>);
 
 impl Reports {
-    /// Stores a report, and drops those of members that have stopped reporting.
+    /// Stores a report, and drops the reports of members that have stopped reporting.
     pub fn insert(&mut self, member: Name, report: Report, now: Stamp) {
         self.0.retain(|_, (at, _)| now.millis_since(*at) <= FRESH_MS);
         self.0.insert(member, (now, report));

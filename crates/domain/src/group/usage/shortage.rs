@@ -12,7 +12,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// What a group lacks, and on which member.
+/// The resource that a group is short of, and the affected member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Shortage {
@@ -29,7 +29,7 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// The leader's command when a shortage begins, changes or ends.
+/// The command that the leader proposes when a shortage begins, changes or ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
@@ -61,8 +61,8 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     changed.collect()
 }
 
-/// A group's shortage. A known shortage stays while its member sends no report. It ends if the member's agent no longer
-/// has the capability to report usage.
+/// Finds a group's shortage. If the affected member sends no report, a known shortage continues as long as the
+/// member's agent still has the capability to report usage.
 fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) -> Option<Shortage> {
     for member in &group.members {
         let shortage = Shortage::Disk(member.name.clone());

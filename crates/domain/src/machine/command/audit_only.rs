@@ -1,4 +1,4 @@
-//! The command that only writes an audit record, before the action that it records happens.
+//! The command that only writes an audit record. The record is written before the action happens.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,15 +31,15 @@ pub const SNAPSHOT_KEEP: &str = "snapshot.keep";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditOnly {
-    /// Such as "credential.read" or "certificate.issue".
+    /// The action's name, such as "credential.read" or "certificate.issue".
     pub action: String,
     pub resource: String,
     /// The tenant whose audit shard gets the record. `None` means the fleet's shard.
     pub tenant: Option<TenantId>,
     /// Identifies the object, for example by a version or a serial number.
     pub detail: String,
-    /// The validity of a certificate issued to the principal that `resource` names.
-    /// It is kept in `State::certificates`.
+    /// The validity period of a certificate that is issued to the principal in `resource`. The period is stored in
+    /// `State::certificates`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validity: Option<Validity>,
 }
@@ -56,7 +56,7 @@ impl AuditOnly {
         (change, Answer::Witnessed { shard, sequence })
     }
 
-    /// Only known actions may be recorded.
+    /// Describes the command. An unknown action gets `Requirement::Never`, so it cannot be recorded.
     pub(super) fn describe(&self) -> Description<'_> {
         let requirement = match (self.action.as_str(), &self.tenant) {
             (CREDENTIAL_READ, Some(tenant)) => on_tenant(ReadCredential, tenant),

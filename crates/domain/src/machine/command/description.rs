@@ -1,4 +1,4 @@
-//! What a command's `describe` returns: its cluster version, audit name, permission and effect.
+//! The description of a command: its cluster version, audit name, permission and effect.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +12,20 @@ use crate::stream::cdc::Spec;
 use crate::tenant;
 use crate::values::Name;
 
-/// All that the version gate, the audit log and authorization know about one command.
+/// The facts about one command that are needed to check its version, authorize it and write its audit record.
 pub struct Description<'a> {
-    /// The cluster version from which it may be proposed.
+    /// The lowest cluster version at which the command may be proposed.
     pub since: u32,
-    /// The action of its audit record.
+    /// The action in the command's audit record.
     pub audit_name: &'a str,
     pub requirement: Requirement<'a>,
     pub effect: Effect<'a>,
-    /// Its action in policies, if that differs from the action of its API call.
+    /// The action that policies check for this command, if it differs from the action of the API call.
     pub policy_action: Option<&'static str>,
-    /// Other policy actions that it implies, on the same tenants.
+    /// Other policy actions that the command implies, on the same tenants.
     pub implied: &'static [&'static str],
-    /// Computed lazily, because a command is described several times but recorded at most once.
+    /// The audit record's detail. It is computed lazily, because a command is described several times but recorded at
+    /// most once.
     detail: Option<Box<dyn FnOnce() -> String + 'a>>,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Description<'a> {
         self
     }
 
-    /// Sets the text that the audit record has before the caller's reason.
+    /// Sets the text that precedes the caller's reason in the audit record.
     pub(crate) fn detail(mut self, detail: impl FnOnce() -> String + 'a) -> Self {
         self.detail = Some(Box::new(detail));
         self
@@ -76,22 +77,22 @@ impl<'a> Description<'a> {
         self
     }
 
-    /// The detail of its audit record, which may be empty.
+    /// The detail for the command's audit record. The detail may be empty.
     pub(crate) fn into_detail(self) -> String {
         self.detail.map(|detail| detail()).unwrap_or_default()
     }
 }
 
-/// Who may propose a command.
+/// The authorization that is required to propose a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Requirement<'a> {
-    /// Bootstrapping the cluster.
+    /// The first node, while it bootstraps the cluster.
     Founding,
     /// The leader's controllers.
     Pilot,
     /// A join token, which the state machine verifies itself.
     Token,
-    /// An answer of the identity provider, which a sign-in call or a controller has verified.
+    /// A response from the identity provider. A sign-in call or a controller has already verified the response.
     Provider,
     /// A caller who may do this action, to this tenant or to the fleet.
     Action(Action, Option<&'a TenantId>),
@@ -105,9 +106,10 @@ pub enum Requirement<'a> {
     AnyNode,
     /// An agent that reports about itself.
     Agent(&'a Name),
-    /// The command records a certificate for the caller itself. The certificate's subject was authorized at signing.
+    /// The command records a certificate that is issued to the caller. The certificate's subject was already
+    /// authorized when the certificate was signed.
     Certificate,
-    /// No caller may propose it.
+    /// No caller may propose the command.
     Never,
 }
 
@@ -119,17 +121,18 @@ pub(crate) fn on_tenant(action: Action, tenant: &TenantId) -> Requirement<'_> {
     Requirement::Action(action, Some(tenant))
 }
 
-/// What a command touches. The registry looks up the tenants, and evaluates the policies for each of them.
+/// The resources that a command affects. The registry looks up the affected tenants, and evaluates the policies for
+/// each tenant.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect<'a> {
-    /// Only the tenant that its requirement names, or else the fleet.
+    /// The tenant in the command's requirement, or the fleet if the requirement names no tenant.
     Plain,
-    /// The fleet, and the command also counts as this policy action.
+    /// The fleet. Policies also check the command as this additional action.
     FleetAlso(&'static str),
     /// The fleet, and every tenant.
     AllTenants,
     Tenant(&'a TenantId),
-    /// These tenants, which the response names.
+    /// These tenants. The response names them, so the caller must also be allowed to see them.
     Tenants(&'a [TenantId]),
     /// The tenants of this maintenance run.
     Maintenance(&'a MaintenanceId),
@@ -158,17 +161,19 @@ pub enum Effect<'a> {
     TriesImport(&'a tenant::Create),
     /// May change the tenant's labels.
     Updates(&'a tenant::Update),
-    /// Gives this tenant's data and labels to a new one, which has the given slug or else the original's.
+    /// Copies this tenant's data and labels to a new tenant. The new tenant's slug defaults to the original slug.
     Copies(&'a TenantId, Option<&'a str>),
-    /// Moves the tenant to a group or a region, and counts as this policy action there.
+    /// Moves the tenant to a group or a region. If the region changes, policies also check this action in the new
+    /// region.
     Relocates(&'static str, Option<&'a Name>),
-    /// Takes this tenant to a group that kept a copy of it.
+    /// Moves this tenant back to a group that kept a copy of its database.
     MovesBack(&'a TenantId),
     Evacuates(&'a evacuation::Start),
-    /// May shorten a point-in-time window.
+    /// Adds a backup store, which may shorten the window for point-in-time recovery.
     AddsStore(&'a store::Add),
 
-    /// Lets an agent into this group. A standby receives every database of its group.
+    /// Lets an agent join this group. This affects all of the group's tenants, because a standby receives every
+    /// database.
     AddsMember(&'a Name),
     /// Creates a credential for a role, limited to these tenants if there are any.
     Credential(Role, &'a BTreeSet<TenantId>),
@@ -177,7 +182,7 @@ pub enum Effect<'a> {
     /// Sends the rows of the stream's tenants to a sink.
     EditsStream(&'a Spec),
 
-    // These run migration files, which may drop data.
+    // The following commands run migration files, which may drop data.
     Pushes(&'a Push),
     Migrates(&'a migrate::Request),
     JoinsChannel(&'a Name),

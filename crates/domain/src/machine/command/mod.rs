@@ -1,4 +1,4 @@
-//! The commands of the state machine: how each is applied and described, and its result.
+//! Defines the state machine's commands and their results, and applies and describes each command.
 //!
 //! A module with several commands has an enum of its own, with its own `apply` and `describe`.
 
@@ -86,7 +86,7 @@ pub enum Command {
     /// Records that a service is about to receive the current password.
     ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
-    /// Starts a queued operation that is held back only by operations on unreachable servers in its region.
+    /// Starts a queued operation that waits only because operations on unreachable servers use up its region's limit.
     BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
@@ -131,7 +131,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Changes the state. `reason` is the one that the caller gave.
+    /// Applies the command to the state. `reason` is the caller's reason for the command.
     pub(crate) fn apply(
         self,
         state: &mut State,
@@ -266,7 +266,7 @@ impl Command {
                 let tenant = order.tenant.clone();
                 let opened = order.operation.clone();
                 let change = credential::rotate(state, at, actor, order)?;
-                // The new operation, or the one that was already running.
+                // Return the new operation, or the operation that was already running.
                 let operation = change.operation.clone().unwrap_or(opened);
                 Ok((change, Answer::Operation { operation, tenant }))
             }
@@ -291,7 +291,7 @@ impl Command {
         }
     }
 
-    /// Its cluster version, audit name, permission and effect.
+    /// The command's cluster version, audit name, permission and effect.
     #[rustfmt::skip]
     pub fn describe(&self) -> Description<'_> {
         use crate::access::role::Action::*;
@@ -315,7 +315,8 @@ impl Command {
 
             Command::Found(order) =>
                 Description::new(order.version, "cluster.found", Requirement::Founding, Effect::Plain),
-            // Every node must be able to read this command, whatever its target version.
+            // Use `FIRST`, because every node must be able to read this command, whichever version it raises the
+            // cluster to.
             Command::RaiseVersion(order) =>
                 Description::new(FIRST, "cluster.raise_version", Requirement::Pilot, Effect::Plain)
                     .detail(move || format!("to {}", order.to)),

@@ -17,7 +17,8 @@ pub enum Executor {
     /// The primary of the tenant's group.
     #[default]
     Primary,
-    /// A standby of the tenant's group. The primary runs the step if no standby can, or after a failed attempt.
+    /// A standby of the tenant's group. The primary runs the step if no standby is usable, or if an attempt on a
+    /// standby has failed.
     Standby,
     PrimaryOf(Name),
 }
@@ -45,13 +46,13 @@ pub struct Progress {
     pub attempt: u32,
     pub direction: Direction,
     pub done: u64,
-    /// 0: not known.
+    /// 0 if the total is unknown.
     pub total: u64,
     pub unit: String,
     pub note: String,
-    /// The port on which the agent waits for a client to send or receive a dump; 0 if it does not.
+    /// The port on which the agent waits for a client to send or receive a dump. 0 if the agent is not listening.
     pub transfer_port: u16,
-    /// Set by an agent that does not run at its server's address.
+    /// The host of `transfer_port`. Set only if the agent's address differs from its server's address.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub transfer_host: String,
     /// Set by the steps of an online move.
@@ -83,7 +84,8 @@ pub fn supports(member: &Member, goal: Goal) -> bool {
     !goal.must_be_announced() || member.facts.steps.contains(goal.as_str())
 }
 
-/// Assigns the steps of an operation that leaves the queue. Its tenant may have changed groups while it waited.
+/// Assigns an operation's steps to agents when the operation leaves the queue. The earlier assignment may be outdated,
+/// because the tenant may have moved to another group in the meantime.
 pub(super) fn assign(state: &State, operation: &mut Operation) {
     for step in &mut operation.steps {
         let (StepAssignee::Agent(agent), Ok(group)) =
@@ -121,7 +123,8 @@ pub(crate) fn has_lost_its_standby(state: &State, operation: &Operation) -> bool
     standby_at_work(state, operation).is_some_and(|(group, standby)| !serves_reads(state, group, standby))
 }
 
-/// Whether a standby can run a step. Standbys in other regions cannot, because the backup store may be out of reach.
+/// Whether a standby can run a step. Standbys outside the primary's region are excluded, because they may be unable to
+/// reach the backup store.
 fn serves_reads(state: &State, group: &Group, standby: &Name) -> bool {
     let is_ready = |m: &Member| m.name == *standby && m.status == MemberStatus::Ready;
     let replication = state.replication.get(&group.name);

@@ -6,11 +6,12 @@
 //!    └──(a step failed, or cancelled)──► undoing ──(absence verified)──► undone
 //!                                           └──(attempts used up)──► stuck: waits for an operator
 //! ```
-//! An operation "holds" a tenant when it has locked that tenant; only one operation can do so at a time.
+//! An operation "holds" a tenant when it has locked that tenant. Only one operation can hold a tenant at a time.
 //!
-//! A scan is read-only, so a failed scan becomes `undone` at once. A change to a tenant, such as a new allowlist, is
-//! stored in the operation and is copied to the tenant's row only when it has taken effect. An undo therefore restores
-//! the values that are still in the row.
+//! A scan is read-only and has nothing to undo, so a failed scan becomes `undone` at once.
+//!
+//! A change to a tenant, such as a new allowlist, is first stored in the operation. The tenant's row is updated only
+//! after the change has taken effect. Until then the row has the old values, and an undo restores them from there.
 
 mod executor;
 pub mod plan;
@@ -59,9 +60,9 @@ pub struct Operation {
     pub steps: Vec<Step>,
     /// The index of the current step.
     pub cursor: usize,
-    /// The group's epoch when the operation began. Orders carry the group's current epoch.
+    /// The group's epoch when the operation began. Orders to agents use the group's current epoch instead.
     pub epoch: Epoch,
-    /// Why it was undone or stopped, as a stable code.
+    /// A stable code for the reason why the operation was undone or stopped.
     pub reason: String,
     /// The reason as a sentence.
     pub detail: String,
@@ -70,11 +71,11 @@ pub struct Operation {
     pub ended: Option<Stamp>,
     pub parent: Option<OperationId>,
     pub children: Vec<OperationId>,
-    /// The resources that it has locked.
+    /// The resources that the operation has locked.
     pub locks: Vec<String>,
-    /// What it waits for besides its step.
+    /// A condition that the operation waits for, in addition to its current step.
     pub wait: Option<Wait>,
-    /// The change to make to its tenant, for kinds that need one.
+    /// The change to make to the tenant. Only some kinds of operation use this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<DesiredChange>,
     /// For an allowlist change: apply it even if it disconnects every session.
@@ -82,7 +83,8 @@ pub struct Operation {
     pub ends_all: bool,
     #[serde(default, skip_serializing_if = "Priority::is_normal")]
     pub priority: Priority,
-    /// The revision at which it was queued, which orders operations of equal priority. `None` if it predates the queue.
+    /// The revision at which the operation was queued. Operations of equal priority start in this order. `None` if the
+    /// operation was created by a version that had no queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entered: Option<Revision>,
     pub modified: Revision,
@@ -111,18 +113,18 @@ pub enum Kind {
     Expire,
     /// Replaces a tenant's database.
     Restore,
-    /// Restores a tenant of a lost group on another group.
+    /// Restores a tenant on another group after its own group was lost.
     Recover,
     Export,
     /// Migrates a tenant that is in use to another schema version.
     Migrate,
     /// Compares a tenant's schema with the schema that its version should have.
     CheckDrift,
-    /// Loads a copy of a tenant on another group, and drops it.
+    /// Loads a copy of a tenant on another group, and then drops the copy.
     TrialLoad,
     /// Moves a tenant to another group.
     Move,
-    /// Removes what groups and stores still hold of a deleted tenant.
+    /// Removes a deleted tenant's remaining data from groups and stores.
     Erase,
     /// Checks whether a tenant can be moved online.
     PlanMove,
@@ -130,14 +132,15 @@ pub enum Kind {
     Maintain,
 }
 
-/// What an operation locks against other operations of its tenant.
+/// The lock that an operation takes to keep out other operations on the same tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// It holds the tenant. An operation with a shared lock may still use the database.
+    /// The operation holds the tenant. Another operation with a `Shared` lock may still use the database.
     Tenant,
-    /// It uses the database, which only one operation may do at a time. Another operation may hold the tenant.
+    /// The operation uses the database, but does not hold the tenant. Another operation may hold the tenant at the
+    /// same time, but may not use the database.
     Shared,
-    /// It holds the tenant and its database.
+    /// The operation holds both the tenant and its database.
     Exclusive,
 }
 
@@ -164,19 +167,19 @@ impl Kind {
         }
     }
 
-    /// Whether it keeps other operations from using the tenant's database. Planning a move does not, because it only
-    /// reads the system catalogs.
+    /// Whether this kind keeps other operations from using the tenant's database. `PlanMove` is exempt, because it
+    /// only reads the system catalogs.
     pub(crate) fn locks_database(self) -> bool {
         self.lock() != Lock::Tenant && self != Kind::PlanMove
     }
 
     /// Whether the tenant is out of service while this kind runs.
-    /// If so, the tenant fails when the operation gets stuck.
+    /// If so, the tenant is marked as failed when the operation gets stuck.
     fn holds_its_tenant(self) -> bool {
         matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
     }
 
-    /// Whether this kind creates its tenant, so that undoing it removes the tenant.
+    /// Whether this kind creates its tenant. Undoing such an operation removes the tenant.
     fn makes_its_tenant(self) -> bool {
         self == Kind::Onboard
     }
@@ -190,7 +193,7 @@ pub enum Status {
     Done,
     Undone,
     Stuck,
-    /// It has not started yet.
+    /// The operation has not started yet.
     Queued,
 }
 
@@ -200,7 +203,7 @@ pub enum Status {
 pub enum Wait {
     /// No step is dispatched before this time.
     Until(Stamp),
-    /// A person must approve.
+    /// A person must approve the operation.
     Approval(String),
     /// Clients must acknowledge this revision.
     Acknowledged(Revision),
@@ -212,8 +215,9 @@ impl Operation {
         self.ended.is_some()
     }
 
-    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why. A dropped
-    /// database cannot be brought back, and a published password is already in use.
+    /// Returns `Some` if the operation can no longer be undone, for example because it drops a database or has
+    /// published a password. The two texts are for the refusal: the tenant's state, and the reason why an undo is
+    /// impossible.
     fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
         if let Some(task) = &self.task {
             return task.workflow().stays_forward(self);
@@ -224,6 +228,7 @@ impl Operation {
         };
         match self.kind {
             Kind::Offboard => Some(("being offboarded", "offboarding cannot be taken back")),
+            // The new password is already in use, so the rotation must continue until the old password is retired.
             Kind::Rotate if is_done(Goal::PublishCredential) => Some((
                 "being given a new credential",
                 "it is published and in use; it goes on until the former one is retired",
@@ -247,23 +252,24 @@ impl Operation {
         matches!(self.open_step(), Some((step, Direction::Forward)) if step.goal == goal)
     }
 
-    /// Whether it is an online move. A move that is still being planned may later fall back to an offline move.
+    /// Whether the operation is an online move. A move that is still being planned may later fall back to an offline
+    /// move.
     pub fn is_online_move(&self) -> bool {
         self.step(Goal::FollowChanges).is_some()
     }
 
-    /// Its first step with this goal.
+    /// The operation's first step with this goal.
     pub fn step(&self, goal: Goal) -> Option<&Step> {
         self.steps.iter().find(|step| step.goal == goal)
     }
 
-    /// The group on which the step at its cursor runs.
+    /// The group on which the current step runs.
     pub fn group<'a>(&self, state: &'a State) -> Result<&'a Group, Refusal> {
         let step = self.steps.get(self.cursor);
         step.map_or(&Executor::Primary, |step| &step.executor).group(state, &self.tenant)
     }
 
-    /// The backups that it reads, writes or deletes.
+    /// The backups that the operation reads, writes or deletes.
     pub fn backups(&self) -> &[BackupRef] {
         self.task.as_ref().map_or(&[], |task| task.backups())
     }
@@ -315,7 +321,7 @@ pub(crate) struct NewOperation {
     pub priority: Priority,
 }
 
-/// Opens an operation on an existing tenant. It starts at once if it can, and is queued otherwise.
+/// Opens an operation on an existing tenant. The operation starts at once if possible, and is queued otherwise.
 pub(crate) fn open(
     state: &mut State,
     at: Stamp,
@@ -336,7 +342,8 @@ pub(crate) fn open(
     Ok(change)
 }
 
-/// Removes a tenant with an operation that has only the registry's own step, and so is done at once.
+/// Removes a tenant immediately. The removal is recorded as an operation with a single step, which the registry runs
+/// itself.
 pub(crate) fn release_at_once(
     state: &mut State,
     at: Stamp,
@@ -361,7 +368,8 @@ pub(crate) fn release_at_once(
     Ok(report::store(state, at, operation))
 }
 
-/// Assigns a group's operations to its primary. An interrupted attempt starts again, and does not count.
+/// Assigns a group's operations to the group's primary. An interrupted attempt starts again, and does not count
+/// towards the limit on attempts.
 pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
     let Some(primary) = state.groups.get(group).map(|g| StepAssignee::Agent(g.primary.clone())) else {
         return;
@@ -377,7 +385,8 @@ pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
         let steps = operation.steps.iter_mut().enumerate();
         for (index, step) in steps.filter(|(_, step)| runs_here(state, step, &operation.tenant)) {
             step.addressee = primary.clone();
-            // Use a new attempt number, because an agent answers a known attempt from its journal.
+            // Use a new attempt number. For a known number, the agent would return the result from its journal
+            // instead of running the step.
             if let Some(direction) = direction.filter(|_| index == operation.cursor) {
                 step.open_again(at, direction);
                 step.first_attempt += 1;

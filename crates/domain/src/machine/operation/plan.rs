@@ -1,4 +1,4 @@
-//! Plans running operations: which step to dispatch, which attempt timed out, and what each waits for.
+//! Decides which steps to dispatch and which attempts have timed out, and explains why an operation is waiting.
 
 use crate::group::liveness::{AGENT_SILENT_MS, AgentLiveness};
 use crate::ids::{Epoch, OperationId, Stamp};
@@ -25,7 +25,7 @@ pub struct Order {
     pub epoch: Epoch,
     pub timeout_ms: u64,
     pub not_before: Stamp,
-    /// The change to make to the tenant, which the tenant's row does not show yet.
+    /// The change to make to the tenant. The tenant's row does not show this change yet.
     pub wanted: Option<DesiredChange>,
     /// The tenant's password has leaked, so the rotation does not wait for clients.
     pub leaked: bool,
@@ -36,9 +36,9 @@ pub struct Order {
 /// What the leader should do about one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationDecision {
-    /// Its step is assigned to an agent that is alive.
+    /// Nothing needs to be done, because the open step is assigned to an agent that is alive.
     AtWork { agent: Name },
-    /// It must wait, for this reason.
+    /// The operation must wait, for this reason.
     Wait(Reason),
     /// Report that the attempt has timed out.
     Timeout(Timeout),
@@ -52,7 +52,7 @@ pub enum Reason {
         agent: Name,
         silent_ms: Option<u64>,
     },
-    /// Its group is changing its primary.
+    /// The operation's group is changing its primary.
     NoPrimary(Name),
     /// The acting agent cannot use its group's external server.
     ServerUnusable {
@@ -63,15 +63,15 @@ pub enum Reason {
     Pause {
         until: Stamp,
     },
-    /// It is stuck, and needs an operator.
+    /// The operation is stuck, and needs an operator.
     Person,
     Approval(String),
     Acknowledged {
         behind: usize,
-        /// The first few clients that are behind, each as its principal and its process.
+        /// The first few clients that still hold the old password. Each is identified by its principal and its process.
         named: Vec<String>,
     },
-    /// Another operation holds its tenant.
+    /// Another operation holds the tenant.
     Tenant {
         holder: OperationId,
     },
@@ -149,7 +149,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         epoch: group.epoch,
         timeout_ms: step.timeout_ms,
         not_before,
-        // An undo restores what the tenant's row still records.
+        // An undo gets no desired change, because it restores the old values that are still in the tenant's row.
         wanted: operation.wanted.clone().filter(|_| direction == Direction::Forward),
         leaked: is_leaked(operation),
         ends_all: operation.ends_all,
@@ -222,10 +222,10 @@ pub fn decide_next(
     }
     let silent_ms = liveness.agents.get(agent).map(|s| now.millis_since(s.seen));
     if silent_ms.is_none_or(|ms| ms > AGENT_SILENT_MS) {
-        // An unreachable agent does not time out: the attempt stays open until the agent is back.
+        // An attempt does not time out while its agent is unreachable. It stays open until the agent is back.
         return Some(OperationDecision::Wait(Reason::AgentSilent { agent: agent.clone(), silent_ms }));
     }
-    // An attempt that reports progress is timed out by the agent itself.
+    // If an attempt reports progress, the agent enforces the timeout itself.
     if now.millis_since(started) > step.timeout_ms && liveness.progress_of(operation).is_none() {
         return overdue();
     }

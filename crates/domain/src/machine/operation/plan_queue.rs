@@ -1,4 +1,5 @@
-//! Finds the queued operations that only operations on unreachable servers block, so that the leader can start them.
+//! Finds the queued operations that are blocked only by operations on unreachable servers. The leader starts these
+//! queued operations anyway.
 
 use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;
@@ -10,7 +11,7 @@ use crate::values::Name;
 /// The most operations that are started in one round.
 const AT_ONCE_MAX: usize = 16;
 
-/// What a queued operation waits for. `None` if it is about to start.
+/// The reason why a queued operation waits, or `None` if it is about to start.
 pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
     if waits_for_tenant(state, operation) {
         let holder = state.holder(&operation.tenant)?.id.clone();
@@ -20,10 +21,11 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
 }
 
 /// The queued operations that the leader should start. Normally the state machine starts an operation itself when there
-/// is capacity. It does not see heartbeats, though, so operations on unreachable servers could use up a region's limit
-/// and stall the region. This function does not count those operations.
+/// is capacity. But the state machine does not see heartbeats, so it also counts operations on unreachable servers.
+/// Those operations could use up a region's limit and stall the region, so this function leaves them out of the
+/// region's count.
 ///
-/// Call it only after agents have had time to send the leader a heartbeat.
+/// Call this function only after agents have had time to send the leader a heartbeat.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {
     if state.queued.is_empty() {
         return Vec::new();

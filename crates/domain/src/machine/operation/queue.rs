@@ -1,11 +1,13 @@
-//! The operation queue: an operation waits for its tenant, then for capacity on its server and region.
+//! The operation queue. An operation first waits for the lock on its tenant, and then for capacity on its server and
+//! in its region.
 //!
 //! ```text
-//! queued, behind another one of its tenant ──(that one ended)──► queued, holds its tenant ──(capacity)──► running
+//! queued, another operation holds the tenant ──(holder ends)──► queued, holds its tenant ──(capacity)──► running
 //!                      └──(its change is no longer possible)──► undone
 //! ```
 //! An operation "holds" a tenant when it has locked that tenant. An operation with a shared lock, such as a backup,
-//! does not lock its tenant. It waits only until the database is free and its server is below `SHARED_PER_SERVER`.
+//! does not lock its tenant. It waits only until the tenant's database is free and the server runs fewer than
+//! `SHARED_PER_SERVER` such operations.
 //!
 //! Among the operations that could start, the highest priority goes first, and then the oldest.
 
@@ -28,12 +30,12 @@ use crate::values::Name;
 /// Decides which queued operation starts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Priority {
-    /// Waiting puts a tenant at risk, as with a leaked password.
+    /// A delay would put the tenant at risk, for example because its password has leaked.
     Urgent,
-    /// A person asked for it.
+    /// A person requested the operation.
     #[default]
     Normal,
-    /// A schedule started it.
+    /// A schedule started the operation.
     Background,
 }
 
@@ -47,7 +49,8 @@ impl Priority {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchedulingOptions {
-    /// Whether it queues while another operation holds its tenant. Otherwise it is refused.
+    /// Whether to queue the operation if another operation holds the tenant. If false, the new operation is refused
+    /// instead.
     pub queue: bool,
     pub priority: Priority,
 }
@@ -63,9 +66,9 @@ impl SchedulingOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// On any one server.
+    /// The limit for each server.
     pub per_server: u32,
-    /// In any one region.
+    /// The limit for each region.
     pub per_region: u32,
 }
 
@@ -86,11 +89,11 @@ impl Limits {
 pub const QUEUED_MAX: usize = 10_000;
 /// Extra queue capacity for urgent operations, so that a full queue does not keep them out.
 pub const QUEUED_URGENT_MAX: usize = 1_000;
-/// The most operations that may queue behind the one that holds a tenant.
+/// The most operations that may be queued for one tenant.
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
 /// The most operations with a shared lock, such as backups, on one server. They do not count towards [`Limits`].
 pub const SHARED_PER_SERVER: u32 = 4;
-/// The reason code for ending a queued operation because its tenant is gone, or its tenant's state no longer allows it.
+/// The reason code of a queued operation that can no longer run, because its tenant is gone or is in the wrong state.
 pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
 
 /// Sets the concurrency limits.
@@ -126,7 +129,8 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
     Ok(Change::of("operations/limits".to_owned()))
 }
 
-/// The leader's command to start an operation that waits only for operations on unreachable servers in its region.
+/// The leader's command to start a queued operation that waits only because operations on unreachable servers use up
+/// its region's limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartOperation {
@@ -143,6 +147,7 @@ pub fn begin_one(state: &mut State, at: Stamp, order: &StartOperation) -> Result
     if waits_for_tenant(state, &operation)
         || !matches!(load.full(state, &operation), None | Some(ExhaustedLimit::Region(_)))
     {
+        // The operation must still wait for its tenant, its database or capacity on its server.
         return Err(Refusal::Fenced("its turn has not come".to_owned()));
     }
     let change = Change::tenant(&operation.tenant).with_operation(&operation.id);
@@ -173,7 +178,8 @@ pub(super) fn check_queue_capacity(state: &State, tenant: &TenantId) -> Result<(
     Ok(())
 }
 
-/// Stores a new operation, and starts it if it can run. No other queued operation can start as a result.
+/// Stores a new operation, and starts it if it can run. Adding an operation frees no capacity, so the rest of the
+/// queue is not checked.
 pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Result<(), Refusal> {
     if !waits_for_tenant(state, &operation) {
         if Load::of(state, |_| true).full(state, &operation).is_none() {
@@ -207,7 +213,8 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     found.map(|operation| operation.id.clone())
 }
 
-/// Raises the priority of the queued operation that holds a tenant to that of a more urgent one waiting behind it.
+/// Applies priority inheritance. If the operation that holds the tenant is still queued and is less urgent than
+/// `behind`, that operation gets `behind`'s priority.
 fn pass_on(state: &mut State, behind: &Operation) {
     let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
     if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
@@ -236,7 +243,7 @@ pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     begin_ready(state, at);
 }
 
-/// A tenant's queued operations, the next one first.
+/// A tenant's queued operations, in queue order.
 pub(crate) fn queued_of<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iterator<Item = &'a Operation> {
     state.queued_operations().filter(move |o| &o.tenant == tenant)
 }
@@ -273,7 +280,8 @@ fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refus
         return task::hold(state, at, &operation.tenant, &operation.id, task);
     }
     if operation.kind == Kind::Allow {
-        // Check again: while this waited, a move may have taken the tenant to a group without allowlists.
+        // Check again. While the operation was queued, the tenant may have moved to a group that does not support
+        // allowlists.
         let tenant = state.tenant(&operation.tenant)?;
         features::require_for(state, tenant, Feature::Allowlists, "allowlist_cidrs")?;
     }
@@ -282,7 +290,7 @@ fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refus
         Kind::Scan => scan::hold(tenant, &operation.id),
         Kind::Allow => allowlist::hold(tenant, &operation.id),
         Kind::Rotate => rotate::hold(tenant, &operation.id, operation.wanted.as_ref()),
-        // An onboarding has held its tenant since creating it.
+        // An onboarding already holds its tenant, because it locked the tenant when it created the tenant.
         _ => Ok(()),
     });
     held.map(drop)
@@ -299,11 +307,13 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
     state.store_operation(operation);
 }
 
-/// Ends open operations after a registry restore. A queued operation may have been cancelled after the snapshot, so it
-/// is ended and must be requested again. It stays queued only if it already holds its tenant and is not a deletion.
+/// Ends open operations after the registry is restored from a snapshot.
+///
+/// Queued operations are ended and must be requested again, because they may have been cancelled after the snapshot.
+/// An operation stays queued only if it already holds its tenant and is not a deletion.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
-    // Abandon the operations that have a task, except deletions that have begun. Such an operation may have finished
-    // after the snapshot, and repeating or undoing its steps would then replace live data.
+    // Abandon the operations that have a task. Such an operation may have finished after the snapshot, and repeating
+    // or undoing its steps would then replace live data. Deletions that have begun are not abandoned.
     let why = "it was open in the backup that the registry was restored from; check its tenant";
     let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
     report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
@@ -316,6 +326,7 @@ pub(crate) fn end_restored(state: &mut State, at: Stamp) {
         if holds {
             state.free_tenant(&operation.tenant, at);
         }
+        // The detail means: the operation was queued in the snapshot, so request it again if it is still needed.
         operation.reason = "RESTORED".to_owned();
         operation.detail =
             "it waited for its turn in the copy; say it again if it is still wanted".to_owned();
@@ -329,8 +340,8 @@ fn location<'a>(state: &'a State, operation: &Operation) -> Option<(&'a Name, &'
     Some((&group.primary, &group.region))
 }
 
-/// Whether an operation counts towards the limits. One that waits for a person or for clients does not:
-/// that can take days.
+/// Whether an operation counts towards the limits. An operation that waits for a person or for clients does not count,
+/// because the wait can take days.
 pub(crate) fn is_at_work(operation: &Operation) -> bool {
     let step = operation.open_step().map(|(step, _)| step.goal);
     step.is_some_and(|goal| goal != Goal::DrainClients) && !online::is_following(operation)
@@ -381,7 +392,8 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The limit that keeps an operation that holds its tenant from starting. `None` if it can start.
+    /// The limit that prevents an operation from starting, or `None` if no limit does. Does not check whether the
+    /// operation still waits for its tenant.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
         let lock = operation.kind.lock();
         if let Some(user) = self.databases.get(&operation.tenant).filter(|_| operation.kind.locks_database())
@@ -443,7 +455,7 @@ pub(super) fn holds_its_tenant(state: &State, operation: &Operation) -> bool {
     tenant.is_some_and(|tenant| tenant.operation.as_ref() == Some(&operation.id))
 }
 
-/// Whether it waits for another operation to release its tenant.
+/// Whether the operation waits for another operation to release the tenant.
 pub(crate) fn waits_for_tenant(state: &State, operation: &Operation) -> bool {
     operation.kind.lock() != Lock::Shared && !holds_its_tenant(state, operation)
 }
@@ -454,7 +466,7 @@ fn begin_ready(state: &mut State, at: Stamp) {
     let mut ready = Vec::new();
     let mut has_capacity = load.has_capacity(state);
     for operation in state.queued_operations() {
-        // Return early: thousands may be queued, and this runs whenever an operation ends.
+        // Stop early, because thousands of operations may be queued, and this function runs whenever an operation ends.
         if !has_capacity {
             break;
         }
@@ -476,7 +488,7 @@ fn begin(state: &mut State, at: Stamp, mut operation: Operation) {
     task::begin(state, &mut operation);
     if operation.kind == Kind::Offboard {
         deleted::remember_status(state, &operation.tenant);
-        // This cannot fail: the operation holds the tenant, so it exists.
+        // This cannot fail. The operation holds the tenant, so the tenant exists.
         let _ = state.set_status(&operation.tenant, at, tenant::Status::Deleting);
     }
     operation.status = Status::Running;

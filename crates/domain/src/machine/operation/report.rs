@@ -41,16 +41,16 @@ pub struct Report {
 pub enum Outcome {
     Done,
     AlreadyTrue,
-    /// It failed, and another attempt may succeed.
+    /// The attempt failed, but another attempt may succeed.
     Retry,
-    /// It failed permanently.
+    /// The step failed permanently.
     Failed,
 }
 
 /// The most attempts before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
-/// The most attempts while an external server is unreachable or read-only. They take 40 s, which is enough for the
-/// agent to report the outage. After that report, attempts are not counted.
+/// The most attempts while an external server is unreachable or read-only. These attempts take 40 s in total, which is
+/// enough for the agent to report the outage. After that report, failed attempts are not counted.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
 /// The most attempts at an undo, or at a step that cannot be undone, before the operation is stuck.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
@@ -58,16 +58,17 @@ pub const UNDO_ATTEMPTS_MAX: u32 = 20;
 pub const PROOF_LINES_MAX: usize = 64;
 /// The reason code of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
-/// The reason code of a background operation that gave way to another one.
+/// The reason code of a background operation that was stopped because another operation needed the database.
 pub const PREEMPTED: &str = "PREEMPTED";
 /// The prefix of a stuck operation's detail.
 const WAITS: &str = "waits for a person: ";
-/// The longest line of proof or error kept.
+/// The maximum length of a stored proof line or error.
 pub const LINE_BYTES_MAX: usize = 400;
-/// The longest error kept since cluster version 9. A migration's error holds a file, a line and PostgreSQL's message.
+/// The maximum length of a stored error, from cluster version 9 on. It leaves space for a migration's error, which
+/// includes a file name, a line and PostgreSQL's message.
 const ERROR_BYTES_MAX: usize = 2_000;
 
-/// Whether a report would change nothing, because its attempt has ended. It then need not be proposed.
+/// Whether a report would change nothing, because its attempt has already ended. Such a report need not be proposed.
 pub fn is_counted(state: &State, report: &Report) -> bool {
     let operation = state.operations.get(&report.operation);
     operation.is_some_and(|operation| matches!(already_counted(operation, report), Ok(Some(_))))
@@ -96,7 +97,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     if report.epoch != group.epoch {
         return Err(Refusal::Fenced(format!("group {} is at epoch {}", group.name, group.epoch)));
     }
-    // An attempt that a switchover or an external server's outage interrupted does not count as failed.
+    // An attempt does not count as failed if it was interrupted by a switchover or by an outage of an external server.
     let is_success = matches!(report.outcome, Outcome::Done | Outcome::AlreadyTrue);
     if !is_success && state.is_server_unusable(&group.name) {
         return Err(Refusal::Fenced(format!(
@@ -141,7 +142,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
             }
         }
         // A swap is undone only if the agent reports that it failed, because only the agent knows that nothing was
-        // swapped. After a timeout the swap may have happened, so it is tried again instead.
+        // swapped. After a timeout the swap may have happened, so the step is retried instead of undone.
         Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
             give_up(state, at, &mut operation, &report.code)?
         }
@@ -213,7 +214,8 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     Ok(store(state, at, operation))
 }
 
-/// Ends the pause of an online move that has timed out, whatever the state of its groups.
+/// Ends an online move's pause if the pause has timed out. Unlike other timeouts, this applies even while a group is
+/// changing its primary.
 fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
     if supervise::is_finish_late(&operation, at) {
         let index = operation.cursor;
@@ -263,7 +265,7 @@ pub fn cancel(state: &mut State, at: Stamp, order: Cancel) -> Result<Change, Ref
     Ok(store(state, at, operation))
 }
 
-/// Stops a running background operation, because another one needs its tenant's database.
+/// Stops a running background operation, because another operation needs the tenant's database.
 pub(crate) fn preempt(
     state: &mut State,
     at: Stamp,
@@ -278,7 +280,7 @@ pub(crate) fn preempt(
     Ok(())
 }
 
-/// Ends open operations where they are, without undoing anything, when their outcome cannot be known.
+/// Ends the selected open operations without undoing any step. Used when their outcome cannot be known.
 pub(crate) fn abandon(state: &mut State, at: Stamp, why: &str, which: impl Fn(&Operation) -> bool) {
     let chosen = state.open_operations().filter(|operation| which(operation));
     for mut operation in chosen.cloned().collect::<Vec<_>>() {
@@ -309,6 +311,7 @@ pub fn retry(state: &mut State, at: Stamp, order: Retry) -> Result<Change, Refus
         return Err(Refusal::WrongState {
             tenant: operation.slug.to_string(),
             state: "being worked on".to_owned(),
+            // The text means: only a stuck operation can be retried manually.
             next: "only a stuck operation is tried again by a person".to_owned(),
         });
     }
@@ -405,7 +408,7 @@ fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(),
     }
 }
 
-/// Tries the step again a little later, up to its limit.
+/// Retries the step after a short delay, or fails the step if it has used up its attempts.
 fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let undoing = operation.status == Status::Undoing;
     let attempts_max = if undoing {
@@ -426,7 +429,8 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     if step.tries() >= attempts_max {
         return fail(state, at, operation, code);
     }
-    // 250 ms, 500 ms, 1 s … 8 s: short enough for a waiting person, long enough for a restart.
+    // The delay doubles from 250 ms up to 8 s. That is short enough for a user who is waiting, and long enough for a
+    // server to restart.
     let pause_ms = 250u64 << step.tries().saturating_sub(1).min(5);
     let begin = at.plus_millis(pause_ms);
     step.open_again(begin, if undoing { Direction::Undo } else { Direction::Forward });
@@ -434,7 +438,7 @@ fn again(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) ->
     Ok(())
 }
 
-/// Whether a step's code means that the server is unreachable, stopping, starting or read-only.
+/// Whether a step's error code means that the server is unreachable, stopping, starting or read-only.
 fn is_outage(code: &str) -> bool {
     matches!(code, "CONNECTION" | "NOT_PRIMARY" | "25006")
         || code.starts_with("08")
@@ -488,8 +492,10 @@ fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
     walk_back(state, at, operation, from)
 }
 
-/// Starts undoing the nearest step before `from` that needs it. If there is none, the operation ends. An operation that
-/// created its tenant first runs one more step, which verifies that nothing is left of the tenant.
+/// Starts undoing the last step before `from` that needs an undo. If no such step is left, the operation ends.
+///
+/// If the operation created its tenant, it runs one more step before it ends. That step verifies that the tenant was
+/// removed completely.
 fn walk_back(state: &mut State, at: Stamp, operation: &mut Operation, from: usize) -> Result<(), Refusal> {
     let proved = operation
         .steps

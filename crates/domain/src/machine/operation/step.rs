@@ -1,4 +1,5 @@
-//! The steps of an operation. Each has one goal, which its assignee checks, achieves and verifies.
+//! The steps of an operation. Each step has one goal. The step's assignee checks whether the goal is already met, does
+//! the work if needed, and verifies the result.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ pub struct Step {
     pub goal: Goal,
     pub addressee: StepAssignee,
     pub state: StepState,
-    /// The number of the current attempt. Together with the direction it is unique: it is never reused.
+    /// The number of the current attempt. A number is never reused in the same direction.
     pub attempt: u32,
     /// The number of the first attempt since the step was opened.
     pub first_attempt: u32,
@@ -23,7 +24,7 @@ pub struct Step {
     pub ended: Option<Stamp>,
     pub proof: Vec<String>,
     pub error: String,
-    /// For a step that reports progress: how long it may go without any.
+    /// The timeout of one attempt. For a step that reports progress, this limits the time without progress.
     pub timeout_ms: u64,
     #[serde(default, skip_serializing_if = "Executor::is_primary")]
     pub executor: Executor,
@@ -52,7 +53,7 @@ pub enum Goal {
     KeepDoors,
     /// The unused login accepts the next password.
     PrepareLogin,
-    /// The next password is the current one.
+    /// The next password has become the current password.
     PublishCredential,
     /// No client holds an earlier password, or the grace period is over.
     DrainClients,
@@ -62,56 +63,56 @@ pub enum Goal {
     TakeBackup,
     VerifyBackup,
     DeleteBackups,
-    /// A side database (one that exists next to the tenant's own, under another name) is loaded and verified.
+    /// A side database is loaded and verified. A side database is a second database for the tenant, under another name.
     LoadDatabase,
-    /// A side database has replaced the tenant's database, and the former one is kept.
+    /// A side database has replaced the tenant's database. The replaced database is kept.
     SwapDatabase,
     DropSideDatabase,
     /// The operation's actor has received a dump.
     ExportDatabase,
-    /// The tenant's database is one file closer to the target version.
+    /// One more migration file is applied to the tenant's database.
     ChangeSchema,
     CheckDrift,
     /// PostgreSQL refuses the tenant's writes, and serves its reads.
     FreezeWrites,
-    /// Nothing was written since `FreezeWrites`, and nothing can be.
+    /// Nothing has been written since `FreezeWrites`, and writes are still impossible.
     ConfirmFreeze,
     /// The tenant is placed on the group that it moves to.
     SwitchGroup,
-    /// The database that a tenant has left is kept under another name, and no longer depends on the tenant's roles.
+    /// After a move, the tenant's old database is kept under another name, and no longer depends on the tenant's roles.
     RetireDatabase,
     /// The step's proof lists how the tenant's database differs from a backup.
     CompareBackup,
-    /// A lost group's server is restored and replayed next to the target group's own server.
+    /// A lost group's server is restored, and its WAL is replayed. It exists alongside the target group's own server.
     RestoreServer,
-    /// The target group runs the restored server in place of its own.
+    /// The target group runs the restored server instead of its previous server.
     ReplaceServer,
     /// The tenant's database in the restored server has the registry's credential.
     AdoptDatabase,
     /// The migration command that the operation's actor supplied has run on the database.
     RunCommand,
-    /// The server and the stores assigned to this step hold nothing of a deleted tenant.
+    /// A deleted tenant's data is gone from this step's server and stores.
     EraseTenant,
     /// The source is inspected for obstacles to an online move.
     PlanMove,
     /// The source publishes the tenant's changes.
     PublishChanges,
-    /// The source has no slot or publication of the move.
+    /// The move's replication slot and publication are gone from the source.
     UnpublishChanges,
     /// The copy on the target has a temporary login and a start position for applying the source's changes.
     AdmitChanges,
     /// The source is closed, and the copy has all of its changes.
     FollowChanges,
-    /// The copy is the tenant's own database on the target.
+    /// The copy has become the tenant's database on the target.
     FinishCopy,
-    /// An import's client has applied all of its source's changes to the copy.
+    /// The client that runs an import has applied all changes from the source to the copy.
     ReceiveChanges,
     /// The tenant's tables are vacuumed, analyzed or reindexed.
     Maintain,
 }
 
 impl Goal {
-    /// All of them.
+    /// Every goal.
     pub const ALL: [Goal; 46] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
@@ -161,7 +162,7 @@ impl Goal {
         Goal::Maintain,
     ];
 
-    /// Its name in the protocol and in the CLI's output.
+    /// The goal's name in the protocol and in the CLI's output.
     pub fn as_str(self) -> &'static str {
         match self {
             Goal::CreateRoles => "create_roles",
@@ -229,7 +230,7 @@ impl Goal {
                 | Goal::AdoptDatabase
                 | Goal::PublishChanges
                 | Goal::FollowChanges
-                // These leave nothing behind, but need an undo to stop work that is still running.
+                // The following goals leave nothing behind, but need an undo to stop work that is still running.
                 | Goal::TakeBackup
                 | Goal::VerifyBackup
                 | Goal::CompareBackup
@@ -242,7 +243,8 @@ impl Goal {
         )
     }
 
-    /// Whether the goal was added after the first release, so that an agent must report that it supports it.
+    /// Whether an agent must report support for this goal. This applies to the goals that were added after the first
+    /// release.
     pub fn must_be_announced(self) -> bool {
         self as usize > Goal::RetireLogin as usize && !self.is_registrys()
     }
@@ -283,7 +285,7 @@ impl Goal {
     }
 }
 
-/// Who carries a step out.
+/// The component that runs a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum StepAssignee {
@@ -304,7 +306,7 @@ pub enum StepState {
     Undone,
 }
 
-/// Which way an operation goes.
+/// Whether an operation is running its steps or undoing them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Direction {
     Forward,
@@ -373,7 +375,7 @@ impl Step {
     }
 }
 
-/// The steps of a kind, in order.
+/// The steps for a kind of operation, in order.
 pub fn steps(kind: Kind, agent: &Name) -> Vec<Step> {
     let goals: &[Goal] = match kind {
         Kind::Onboard => &[

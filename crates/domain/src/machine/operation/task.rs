@@ -15,7 +15,7 @@ use crate::relocation;
 use crate::schema::migration;
 use crate::tenant::erasure;
 
-/// The inputs of an operation, and what its steps have returned so far.
+/// The inputs of an operation, and the results of its steps so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Task {
@@ -37,7 +37,7 @@ pub enum Task {
     Maintain(crate::tenant::maintenance::task::Maintain),
 }
 
-/// What a step returns.
+/// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum StepResult {
@@ -45,7 +45,7 @@ pub enum StepResult {
     DatabaseLoaded(backup::restore::Loaded),
     SchemaChanged(migration::migrate::Changed),
     DriftChecked(migration::drift::Checked),
-    /// The restored server holds what was committed up to this time.
+    /// The restored server has the commits up to this time.
     ServerReplaced(Stamp),
     MovePlanned(relocation::online::plan::Plan),
     /// The SCRAM verifier of the temporary login's password.
@@ -57,7 +57,7 @@ pub enum StepResult {
 /// How an operation goes on after a step has succeeded.
 pub(crate) enum Next {
     Advance,
-    /// These take the place of the remaining steps.
+    /// These steps replace the remaining steps.
     Replace(Vec<(Goal, Executor)>),
     /// The operation is undone.
     Fail {
@@ -92,7 +92,8 @@ macro_rules! with_workflow {
 
 /// The hooks that a kind of operation implements. In a hook, `self` is the task, and `operation.task` may be `None`.
 pub(crate) trait Workflow {
-    /// Checks that the task can run. Called when it is requested, and again when another operation releases its tenant.
+    /// Checks that the task can run. Called when the task is requested, and again when another operation releases the
+    /// tenant.
     fn check(&self, state: &State, tenant: &TenantId) -> Result<(), Refusal> {
         state.tenant(tenant)?.check_has_database()
     }
@@ -116,12 +117,13 @@ pub(crate) trait Workflow {
         Next::Advance
     }
 
-    /// The timeout of a step, if it is not the usual one.
+    /// The timeout of a step, if it differs from the goal's default.
     fn timeout_ms(&self, _goal: Goal) -> Option<u64> {
         None
     }
 
-    /// The warning for the user, if the operation should continue although its open step has failed.
+    /// Called when the open step has failed. If this returns a warning for the user, the operation continues despite
+    /// the failure.
     fn failure_warning(&self, _operation: &Operation) -> Option<&'static str> {
         None
     }
@@ -134,17 +136,19 @@ pub(crate) trait Workflow {
     /// Called when the operation has ended, before its tenant is released. The status is `Stuck` if it was abandoned.
     fn ended(&self, _state: &mut State, _at: Stamp, _operation: &Operation) {}
 
-    /// Whether this step's undo is skipped, because the undo of an earlier step also reverses this one.
+    /// Whether to skip this step's undo, because undoing an earlier step also reverses this step.
     fn skips_undo(&self, _goal: Goal) -> bool {
         false
     }
 
-    /// If the operation can no longer be undone, returns what the tenant is in the middle of, and why.
+    /// Returns `Some` if the operation can no longer be undone. The two texts are for the refusal: the tenant's state,
+    /// and the reason why an undo is impossible.
     fn stays_forward(&self, _operation: &Operation) -> Option<(&'static str, &'static str)> {
         None
     }
 
-    /// The backups that it reads, writes or deletes. They do not expire meanwhile, and its agent gets their keys.
+    /// The backups that the task reads, writes or deletes. These backups do not expire while the operation is open,
+    /// and the agent that runs the task gets their keys.
     fn backups(&self) -> &[BackupRef] {
         &[]
     }
@@ -159,7 +163,7 @@ impl Task {
         with_workflow!(self, workflow => workflow)
     }
 
-    /// The backups that it reads, writes or deletes.
+    /// The backups that the task reads, writes or deletes.
     pub fn backups(&self) -> &[BackupRef] {
         self.workflow().backups()
     }
@@ -171,13 +175,14 @@ pub(crate) struct NewTask {
     pub kind: Kind,
     pub tenant: TenantId,
     pub task: Task,
-    /// The first step must be one that an agent runs.
+    /// The operation's steps. The first step must be run by an agent, not by the registry.
     pub steps: Vec<(Goal, Executor)>,
-    /// An operation with a shared lock always queues.
+    /// How the operation is scheduled. An operation with a shared lock ignores `queue`, and is always allowed to wait.
     pub turn: SchedulingOptions,
 }
 
-/// Opens an operation, if its task can run and the agents support its steps. It begins when it has its locks.
+/// Opens an operation, if its task can run and the agents support its steps. The operation begins once it has its
+/// locks.
 pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> Result<Change, Refusal> {
     if state.operations.contains_key(&new.id) {
         return Err(Refusal::AlreadyExists(format!("operation {}", new.id)));
@@ -280,8 +285,9 @@ pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
     if let Some(task) = &operation.task {
         task.workflow().ended(state, at, operation);
     }
-    // Drop the masking rules: they can take megabytes, and State holds many ended operations. Nodes of release 0.2 keep
-    // them, so this must wait until the cluster version rules those nodes out.
+    // Drop the masking rules, because they can take megabytes and State holds many ended operations. Nodes of release
+    // 0.2 keep the rules, and all nodes must have the same State. So drop the rules only once the cluster version
+    // excludes those nodes.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3
         && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
         | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()

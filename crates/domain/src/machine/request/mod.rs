@@ -1,4 +1,5 @@
-//! Request deduplication: the result for each request id is kept for a day of log time.
+//! Deduplicates requests. The result for each request id is kept for one day, measured by the timestamps of log
+//! entries.
 
 mod index;
 mod rows;
@@ -22,7 +23,7 @@ pub const REMEMBER_MS: u64 = 24 * 3_600_000;
 pub const PER_PRINCIPAL_MAX: u32 = 100_000;
 /// The most saved results in the cluster.
 pub const ALL_MAX: usize = 1_000_000;
-/// The most expired results that one command drops, which bounds the work per command.
+/// One command drops at most this many expired results, which bounds the work per command.
 const SWEEP_MAX: usize = 64;
 
 /// A request's id, and the hash of its content.
@@ -53,8 +54,8 @@ struct RequestRecord {
     remembered: SavedResult,
 }
 
-/// The table of saved results. Both indexes hold pointers to the same records, because a persistent tree copies an
-/// element's neighbours with each change, and pointers are cheap to copy.
+/// The table of saved results. Both indexes hold pointers to shared records. Each change to a persistent tree copies
+/// the neighbours of the changed element, and pointers are cheaper to copy than records.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
     answers: OrdSet<ByOwner>,
@@ -83,7 +84,7 @@ impl Requests {
         Some(if known.hash == key.hash { Ok(known) } else { Err(Refusal::RequestIdReused) })
     }
 
-    /// Refuses when the table is full. Results are never evicted early.
+    /// Refuses a new request if the table is full. Results are never evicted early.
     pub fn check_capacity(&self, principal: &str) -> Result<(), Refusal> {
         let held = self.counts.get(principal).copied().unwrap_or(0);
         if held >= PER_PRINCIPAL_MAX || self.answers.len() >= ALL_MAX {

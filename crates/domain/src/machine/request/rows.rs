@@ -1,4 +1,5 @@
-//! The request table as rows, one for each result. The time index and the counts are derived from them.
+//! Converts the request table to and from rows, with one row per result. The time index and the counts are rebuilt
+//! from the rows.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -16,7 +17,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::packed::fill;
 use crate::machine::state::pieces::InvalidPieces;
 
-/// Request id, time of the answer, hash of the request, the answer, and its revision.
+/// One saved result. The fields are the request id, the time of the answer, the request's hash, the answer, and the
+/// answer's revision.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AnswerRow<'a>(
     Cow<'a, RequestId>,
@@ -71,7 +73,7 @@ impl RequestsBuilder {
         if !answers.is_sorted_by(|one, next| one < next) {
             return Err(InvalidPieces("the saved results of requests are out of order"));
         }
-        // Results with the same timestamp stay ordered by owner.
+        // Results with the same timestamp stay ordered by principal and request id.
         let mut times: Vec<(Stamp, usize)> = answers.iter().map(|answer| answer.0.at).zip(0..).collect();
         times.sort_unstable();
         Ok(Requests {

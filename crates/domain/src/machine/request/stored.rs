@@ -1,4 +1,4 @@
-//! The stored and hashed format of the request table, which lists both indexes in full.
+//! The format in which the request table is stored and hashed. This format lists both indexes in full.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ mod tests {
 
     type Owner = (Arc<str>, RequestId);
 
-    /// The format that releases have written.
+    /// The format that released versions write.
     #[derive(Serialize)]
     #[serde(rename = "Requests")]
     struct Released {

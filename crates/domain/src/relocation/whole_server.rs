@@ -28,7 +28,8 @@ pub struct ServerRestore {
     pub archive: ArchiveRef,
     /// Microseconds since the Unix epoch. `None`: the end of the archive.
     pub micros: Option<i64>,
-    /// The time up to which the restored server contains commits. Set once the target runs that server.
+    /// The restored server contains everything that was committed up to this time. It is `None` until the target group
+    /// runs the restored server.
     pub data_time: Option<Stamp>,
 }
 
@@ -40,7 +41,7 @@ impl ServerRestore {
         first.filter(|_| self.data_time.is_none()).chain(each).collect()
     }
 
-    /// Records that the target runs the restored server.
+    /// Records that the target group is now running the restored server.
     pub(crate) fn replaced(&mut self, state: &mut State, data_time: Stamp) {
         self.data_time = Some(data_time);
         if let Some(evacuation) = state.evacuations.get_mut(&self.archive.group) {
@@ -49,7 +50,8 @@ impl ServerRestore {
     }
 }
 
-/// Validates a new recovery's time, and selects a whole-server restore if the plan allows it and it is possible.
+/// Validates the point in time that a new recovery asks for. If the recovery's method is `Server`, also selects a
+/// whole-server restore, or records why that is impossible.
 pub(super) fn choose(
     state: &State,
     now: Stamp,
@@ -77,7 +79,8 @@ pub(super) fn choose(
             for entry in evacuation.tenants.iter_mut().filter(|e| held.contains(&e.tenant)) {
                 entry.method = Method::Server;
             }
-            // The tenants in the restored server go first. The others are loaded into it afterwards.
+            // First recover the tenants whose data is in the restored server. The other tenants are loaded into that
+            // server afterwards.
             evacuation.tenants.sort_by_key(|entry| entry.method != Method::Server);
             evacuation.server = Some(ServerRestore { archive, micros: recovery.micros, data_time: None });
         }
@@ -86,7 +89,8 @@ pub(super) fn choose(
     Ok(())
 }
 
-/// The archive to restore, and the tenants whose data it holds. The error is why the whole server cannot be restored.
+/// Returns the archive to restore and the tenants whose data it holds. An error gives the reason why the whole server
+/// cannot be restored.
 fn check(
     state: &State,
     group: &Name,
@@ -133,7 +137,7 @@ fn check(
     Ok((archive, held))
 }
 
-/// Whether a group keeps a replaced database, or is about to get one by a move or another recovery.
+/// Whether a group still keeps a replaced database, or is about to receive a database from a move or another recovery.
 fn has_other_databases(state: &State, group: &Name) -> bool {
     let mut kept = state.backups.values().flat_map(|catalog| &catalog.kept);
     let mut moving = state.open_operations();
@@ -143,13 +147,13 @@ fn has_other_databases(state: &State, group: &Name) -> bool {
         || recoveries.any(|evacuation| evacuation.target() == Some(group))
 }
 
-/// Whether a group's server is about to be replaced, so that nothing may be put there.
+/// Whether a recovery is about to replace the group's server. No database may be placed on such a group.
 pub(crate) fn is_reserved(state: &State, group: &Name) -> bool {
     let mut all = state.evacuations.values();
     all.any(|e| e.ended.is_none() && e.awaits_server() && e.target() == Some(group))
 }
 
-/// The tenants of a lost group whose databases stay in its restored server.
+/// The tenants of a lost group that have yet to be recovered and will keep their databases in the restored server.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a TenantId> + use<'a> {
     let entries = evacuation::open(state, group).into_iter().flat_map(|e| &e.tenants);
     entries
@@ -157,7 +161,7 @@ pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a T
         .map(|entry| &entry.tenant)
 }
 
-/// The source from which one tenant of a lost group is loaded as it was at the given time.
+/// Returns the source for restoring one tenant of a lost group to the given point in time.
 pub(super) fn source_at(
     state: &State,
     tenant: &Tenant,
@@ -181,8 +185,8 @@ fn tenants_archive_at(state: &State, tenant: &Tenant, micros: i64) -> Result<Arc
     archive_at(state, &tenant.placement.group, micros)
 }
 
-/// The archive that covers a time. Agents report an archive's end periodically, so a lost group's archive may
-/// reach further than its last report.
+/// Finds the group's archive that covers the given time. Agents report the end of an archive only periodically, so the
+/// archive of a lost group may extend past the last reported end.
 fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Refusal> {
     let mut ranges: Vec<(&ArchiveRef, Range, u64)> = Vec::new();
     for archive in wal_archive::of(state, group) {

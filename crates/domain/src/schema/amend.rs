@@ -1,6 +1,7 @@
-//! Applies a push's changes to existing versions: repairs, a baseline, and a new name or layout for a dump.
+//! Applies the parts of a push that change existing versions. A push can repair a version's text, squash versions into
+//! a baseline, or give new file names and a new layout to a channel that began as a dump.
 //!
-//! No version changes its number, and a squashed version's file stays stored for the tenants that lack it.
+//! Every version keeps its number. The file of a squashed version stays stored, for tenants that have not applied it.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ use crate::machine::state::State;
 
 /// The layout of a channel that began as one dump.
 pub(crate) const DUMP_LAYOUT: &str = "pg_dump";
-/// The most repaired files that one audit record names.
+/// The maximum number of repaired files that are listed in one audit record.
 const NAMED_MAX: usize = 10;
 
 /// One file that a new tenant runs in place of several versions.
@@ -18,11 +19,12 @@ const NAMED_MAX: usize = 10;
 #[serde(deny_unknown_fields)]
 pub struct Baseline {
     pub migration: Migration,
-    /// The names of those versions.
+    /// The names of the versions that the baseline replaces.
     pub stands_for: Vec<String>,
 }
 
-/// Returns the channel with its existing versions amended, and the push with any squashed versions put back.
+/// Returns amended copies of the channel and the push. If the push omits versions because they were squashed, they are
+/// inserted into its copy.
 pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Channel, Push), Refusal> {
     let (mut channel, mut order) = (before.clone(), order.clone());
     adopt_dump(&mut channel, &order);
@@ -36,7 +38,8 @@ pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Ch
     Ok((channel, order))
 }
 
-/// Checks the merged channel's baseline, and forgets the repairs of versions that were replaced.
+/// Runs after the push has been merged into the channel. Validates the baseline, and drops the former checksums of the
+/// versions that the push replaced.
 pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> {
     let versions = &channel.versions;
     let is_kept = |name: &String| versions[..kept].iter().any(|version| version.name == *name);
@@ -47,6 +50,7 @@ pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> 
     let name = &baseline.migration.name;
     let is_unknown = |name: &&String| versions.iter().all(|version| version.name != **name);
     let why = match baseline.stands_for.iter().find(is_unknown) {
+        // The baseline replaces a version that would not be in the channel after this push.
         Some(unknown) => format!(
             "the baseline {name} stands for {unknown}, which the channel would lack; keep that file in the folder"
         ),
@@ -77,8 +81,8 @@ pub(super) fn summary(order: &Push) -> String {
     text
 }
 
-/// Lets a channel that began as a dump take the push's file names and layout. Renaming its versions is safe, because no
-/// migration tool has recorded the old names in a database.
+/// If the channel began as a dump, gives it the file names and the layout of the push. Renaming the versions is safe,
+/// because no migration tool has recorded the old names in a database.
 fn adopt_dump(channel: &mut Channel, order: &Push) {
     let pairs = || channel.versions.iter().zip(&order.versions);
     let is_same = pairs().all(|(old, new)| old.file.checksum == new.file.checksum);
@@ -99,8 +103,8 @@ fn adopt_dump(channel: &mut Channel, order: &Push) {
 
 fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
     let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
-        // A push without a baseline removes the stored one only with `replace`. Otherwise the pushed folder may simply
-        // be older than the squash that created the baseline.
+        // The push has no baseline. Keep the stored baseline unless `replace` is set, because the pushed folder may
+        // simply be older than the squash that created the baseline.
         if order.replace {
             channel.baseline = None;
         }
@@ -130,8 +134,8 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Takes the stored baseline out of the push's versions. After a squash, the pushed folder lists the baseline's file
-/// like any other migration, but it must not be appended as a new version.
+/// Removes the file of the channel's baseline from the push's versions, and returns it as a baseline. After a squash,
+/// the pushed folder lists that file like any other migration, but the file must not be appended as a new version.
 fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
     let stored = channel.baseline.as_ref()?;
     let is_it = |new: &Migration| {

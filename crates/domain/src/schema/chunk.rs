@@ -1,4 +1,4 @@
-//! Stores the chunks of migration files by their hashes, and drops those that no channel refers to.
+//! Stores the chunks of migration files, keyed by hash, and drops the chunks that no channel refers to.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,11 +12,11 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The largest chunk.
+/// The maximum size of a chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The limit on the total size of stored chunks. Every node holds them in memory and writes them into each snapshot.
 pub const STORED_BYTES_MAX: usize = 256 << 20;
-/// The most stored chunks, however small they are.
+/// The maximum number of stored chunks, regardless of their size.
 pub const STORED_CHUNKS_MAX: usize = 200_000;
 /// How long an unused chunk is kept. The push that needs it may still come, or an agent may still be fetching it.
 pub const UNUSED_KEEP_MS: u64 = 3_600_000;
@@ -57,17 +57,17 @@ impl fmt::Debug for Chunk {
     }
 }
 
-/// A chunk in State.
+/// A chunk as it is stored in the registry's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredChunk {
     pub chunk: Chunk,
-    /// When it was last uploaded, or lost its last reference. `None` while a channel refers to it.
+    /// When the chunk was last uploaded or lost its last reference. `None` while a channel refers to the chunk.
     pub unused_since: Option<Stamp>,
 }
 
-/// Chunks for a push that is to follow.
-/// The state machine computes their hashes, so none can be stored under a wrong one.
+/// Chunks that are uploaded ahead of a push.
+/// The state machine computes the hashes itself, so a chunk cannot be stored under the wrong hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Upload {
@@ -82,7 +82,7 @@ impl Upload {
     }
 }
 
-/// Stores chunks. Uploading an unused chunk again restarts its [`UNUSED_KEEP_MS`].
+/// Stores chunks. If an unused chunk is uploaded again, it is kept for another [`UNUSED_KEEP_MS`].
 pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Refusal> {
     let mut changed = false;
     for (index, chunk) in order.chunks.into_iter().enumerate() {
@@ -115,7 +115,7 @@ pub fn upload(state: &mut State, at: Stamp, order: Upload) -> Result<Change, Ref
     Ok(Change::of("schema-chunks".to_owned()))
 }
 
-/// Updates which chunks are in use after a channel has changed, and drops the expired ones.
+/// Marks each chunk as used or unused after a channel has changed, and drops the expired chunks.
 pub(super) fn update_references(state: &mut State, at: Stamp) {
     let used: BTreeSet<&ChunkHash> = state.schemas.values().flat_map(|channel| channel.chunks()).collect();
     let outdated = state

@@ -9,11 +9,12 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The layout of such a channel.
+/// The layout name of a channel whose migrations are code.
 pub const LAYOUT: &str = "exec";
-/// The most versions of one channel, whose list has to fit into one response.
+/// The maximum number of versions in a channel. The list of versions has to fit into one response.
 const VERSIONS_MAX: usize = 5_000;
-/// How many of the newest versions keep their dumps even if no tenant is at them. A restored tenant may need one.
+/// How many of the newest versions keep their dumps even if no tenant is at those versions. A tenant that is restored
+/// later may need one of these dumps.
 const DUMPS_KEPT: usize = 5;
 
 /// Whether the channel's versions come from `reeve rollout exec`.
@@ -21,15 +22,15 @@ pub fn is_exec(state: &State, name: &Name) -> bool {
     state.schemas.get(name).is_some_and(|c| c.layout == LAYOUT)
 }
 
-/// The version that new tenants and the next template start from: the last one whose rollout was completed.
-/// None for a channel of SQL files, or without a version.
+/// The last version whose rollout was completed. New tenants and the next template start from this version.
+/// Returns `None` if the channel consists of SQL files or has no version yet.
 pub(crate) fn base(state: &State, name: &Name) -> Option<u32> {
     let channel = state.schemas.get(name).filter(|c| c.layout == LAYOUT)?;
     let newest = channel.versions.len() as u32;
     channel.current.or((newest > 0).then_some(newest))
 }
 
-/// Refuses a channel of code migrations, for actions that need SQL files.
+/// Fails if the channel's migrations are code. Actions that need SQL files call this check.
 pub(crate) fn refuse_exec(state: &State, name: &Name) -> Result<(), Refusal> {
     let Some(channel) = state.schemas.get(name).filter(|c| c.layout == LAYOUT) else {
         return Ok(());
@@ -67,7 +68,7 @@ pub(crate) fn is_new(state: &State, name: &Name, version: &str) -> Result<bool, 
     }
 }
 
-/// Creates the channel without a version, unless it exists.
+/// Creates the channel, with no versions, if it does not exist yet.
 pub(crate) fn ensure(state: &mut State, at: Stamp, actor: &str, name: &Name) -> Result<(), Refusal> {
     if state.schemas.contains_key(name) {
         return Ok(());

@@ -1,7 +1,8 @@
-//! Keeps the repeatable files and seeds of versions that new tenants may still get.
+//! Keeps the repeatable files and seeds of older versions for as long as new tenants may be created at those versions.
 //!
-//! A repeatable file or a seed may depend on the version that it was pushed with. A new tenant that gets an older
-//! version therefore needs the file's earlier text, or it would lack the file's views, policies or rows.
+//! A repeatable file or a seed may depend on the version that it was pushed with. A tenant that is created at an older
+//! version therefore needs the file's earlier text. Without that text, the tenant would lack the views, policies or
+//! rows that the file creates.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +36,8 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
-    // The newest version always uses the newest files, so the replaced files can apply only up to the version before
-    // it. If that version already has an entry, the existing entry stays.
+    // The newest version always uses the newest files, so the replaced files apply at most up to the second-newest
+    // version. If the second-newest version already has an entry, the existing entry stays.
     if let Some(last) = earlier.last_mut() {
         last.version = last.version.min(newest.saturating_sub(1));
     }

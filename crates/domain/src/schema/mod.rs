@@ -2,8 +2,8 @@
 //!
 //! The state machine never reads SQL. The CLI checks a folder before it pushes it, and agents parse the files again.
 //!
-//! `migration` takes tenants from one version of a channel to another. Other modules read a [`Channel`] to see what it
-//! requires of a group, and name its versions with `migration::version_names`.
+//! The `migration` module migrates tenants from one version of a channel to another. Other modules read a [`Channel`]
+//! to find out which features a group must support. They get the names of versions from `migration::version_names`.
 
 mod amend;
 mod chunk;
@@ -35,10 +35,10 @@ use crate::values::Name;
 
 /// The prefix of a channel's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";
-/// The capability that an agent reports if it treats a database's applied migrations as a set of names, and accepts the
-/// former texts of a repaired file.
+/// An agent that reports this capability identifies a database's applied migrations by name, regardless of their
+/// order. Such an agent also accepts a database that ran a file before the file was repaired.
 pub const CAPABILITY: &str = "migration_sets";
-/// The most channels that one message names.
+/// The maximum number of channels that are listed in one error message.
 const NAMED_MAX: usize = 10;
 
 /// A pushed channel.
@@ -46,38 +46,40 @@ const NAMED_MAX: usize = 10;
 #[serde(deny_unknown_fields)]
 pub struct Channel {
     pub layout: String,
-    /// In the order in which they are applied; the first is version 1.
+    /// The versions, in the order in which they are applied. The first entry is version 1.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// The revision of the last push that changed it.
+    /// The revision of the last push that changed the channel.
     pub revision: Revision,
     pub pushed_at: Stamp,
     pub pushed_by: String,
-    /// What new tenants run in place of the oldest versions.
+    /// A single file that new tenants run in place of the oldest versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
-    /// The checksums of each version's earlier texts, by name.
-    /// A tenant that ran one of them counts as having the version.
+    /// The checksums of each version's earlier texts, keyed by the version's name.
+    /// A tenant that ran one of those texts counts as having applied the version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former_checksums: BTreeMap<String, BTreeSet<String>>,
-    /// The version that its tenants should have, if that is not the newest. A rollout or a rollback sets it, and a push
-    /// that adds or replaces a version clears it.
+    /// The version that the channel's tenants should have. `None` means the newest version. A rollout or a rollback
+    /// sets this field. A push clears the field if the push adds or replaces a version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
-    /// When a push last changed the repeatable files, or options that a migration applies.
+    /// When a push last changed either the repeatable files or an option that migrations apply to existing tenants.
     /// The first push does not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
-    /// Its tenants may have large objects. This is never turned off, because their backups could then not be loaded.
+    /// Whether the channel's tenants may have large objects. This is never turned off, because backups that contain
+    /// large objects could then no longer be loaded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub large_objects: bool,
     #[serde(default, skip_serializing_if = "settings::Settings::is_empty")]
     pub settings: settings::Settings,
-    /// The highest version that new tenants get, while later ones wait for a rollout to finish.
+    /// The highest version that new tenants may get. Later versions are withheld from new tenants until a rollout of
+    /// those versions has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_tenant_limit: Option<u32>,
-    /// Oldest first.
+    /// The repeatable files and seeds of older versions, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_files: Vec<earlier_versions::EarlierFiles>,
 }
@@ -89,7 +91,7 @@ pub struct Migration {
     pub name: String,
     pub file: File,
     pub down_file: Option<File>,
-    /// It has a down script: `down_file`, or a section of `file`.
+    /// Whether the migration has a down script, either in `down_file` or in a section of `file`.
     pub has_down: bool,
 }
 
@@ -98,17 +100,18 @@ pub struct Migration {
 #[serde(deny_unknown_fields)]
 pub struct File {
     pub path: String,
-    /// Ignores a byte order mark and line endings, so it can be equal where the chunks differ.
+    /// The checksum ignores a byte order mark and line endings, so two files with different chunks can have the same
+    /// checksum.
     pub checksum: String,
     pub size_bytes: u64,
     pub chunks: Vec<ChunkHash>,
 }
 
-/// What an agent that can fetch pushed channels reports about schemas.
+/// An agent's report about schemas. Only agents that can fetch pushed channels send this report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Support {
-    /// The channels that it has usable folders for, with the newest version of each.
+    /// The channels for which the agent has a usable local folder, each with its newest version.
     pub folders: BTreeMap<Name, u32>,
 }
 
@@ -122,7 +125,7 @@ impl Channel {
         self.versions.iter().chain(others).chain(bootstrap).chain(earlier)
     }
 
-    /// Withholds the versions after this one from new tenants.
+    /// Keeps new tenants from getting any version after `version`.
     /// The limit is at least 1, since agents read 0 as "newest".
     pub(crate) fn hold_back_after(&mut self, version: u32) {
         let limit = self.new_tenant_limit.map_or(version, |limit| limit.min(version)).max(1);
@@ -144,7 +147,7 @@ impl Channel {
     }
 }
 
-/// Every channel that is pushed, or that an agent reports a usable folder for.
+/// The names of all pushed channels, and of all channels for which an agent reports a usable folder.
 pub fn channel_names(state: &State) -> BTreeSet<&Name> {
     let members = state.groups.values().flat_map(|group| &group.members);
     let folders =
@@ -157,7 +160,8 @@ pub fn allows_large_objects(state: &State, channel: &Name) -> bool {
     state.schemas.get(channel).is_some_and(|c| c.large_objects)
 }
 
-/// Refuses an agent without [`CAPABILITY`], which would report a repaired or renumbered version as drift.
+/// Fails if the agent of the tenant's primary lacks [`CAPABILITY`]. Such an agent would report a repaired or
+/// renumbered version as drift.
 pub(crate) fn check_agent(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     match state.group(&tenant.placement.group)?.primary_member() {
         Some(member) if !member.facts.steps.contains(CAPABILITY) => {
@@ -167,7 +171,8 @@ pub(crate) fn check_agent(state: &State, tenant: &Tenant) -> Result<(), Refusal>
     }
 }
 
-/// Says that a channel does not exist, which ones do, and how to create it.
+/// Builds the error message for an unknown channel. The message lists the existing channels and explains how to create
+/// the missing channel.
 pub fn unknown_channel(state: &State, channel: &Name) -> String {
     let names = channel_names(state);
     let named: Vec<&str> = names.iter().take(NAMED_MAX).map(|name| name.as_str()).collect();

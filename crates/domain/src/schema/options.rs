@@ -1,4 +1,4 @@
-//! How a channel's files are run and checked: its role map, its grants, its bootstrap script and the like.
+//! Options that control how a channel's files are run and checked, such as the role map, grants and bootstrap script.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,14 @@ use super::{Channel, Migration};
 use crate::group::Group;
 use crate::tenant::database_settings::DatabaseSettings;
 
-/// The capability that an agent reports if it follows a channel's options, and reads the layouts of release 0.3.
+/// An agent that reports this capability applies a channel's options, and can read the folder layouts that release 0.3
+/// added.
 pub const CAPABILITY: &str = "channel_options";
 
 pub const ROLES_MAX: usize = 64;
 pub const DRIFT_IGNORE_MAX: usize = 100;
 pub const AUDITED_TABLES_MAX: usize = 100;
-/// The roles of a tenant that a name in the files can stand for.
+/// The tenant roles to which a role name in the migration files can be mapped.
 pub const ROLES: [&str; 4] = ["application", "reader", "owner", "none"];
 pub const GRANTS: [&str; 2] = ["automatic", "stated"];
 pub const WITHOUT_POLICIES: [&str; 2] = ["allow", "deny"];
@@ -50,8 +51,8 @@ impl Channel {
     }
 }
 
-/// Why a group cannot hold a tenant of this channel. An older agent would ignore the options, and so would grant again
-/// the privileges that a migration file has revoked.
+/// Returns the reason, if any, why a group cannot hold a tenant of this channel. An older agent would ignore the
+/// channel's options. It would then re-grant privileges that a migration file has revoked.
 pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
     channel.options()?;
     let mut members = group.members.iter();

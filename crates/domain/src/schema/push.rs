@@ -1,4 +1,4 @@
-//! Merges a pushed folder into its channel: new versions are appended, and pushed ones keep their numbers.
+//! Merges a pushed folder into its channel. New versions are appended, and existing versions keep their numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::schema::migration::{rollout, versions};
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// The most pushed channels.
+/// The maximum number of pushed channels.
 pub const CHANNELS_MAX: usize = 256;
-/// The largest encoded list of one channel's files. It has to fit into one log entry and one response.
+/// The maximum encoded size of one channel's file list. The list has to fit into one log entry and one response.
 pub const LIST_BYTES_MAX: usize = 3 << 20;
-/// The most bytes that a file takes in an encoded list, excluding its name, path and chunk hashes.
+/// An upper bound on the size of a file's entry in an encoded list, excluding its name, path and chunk hashes.
 const FILE_OVERHEAD_BYTES: usize = 160;
 /// The bytes that a chunk hash takes in an encoded list.
 const HASH_BYTES: usize = 34;
@@ -32,19 +32,21 @@ const HASH_BYTES: usize = 34;
 pub struct Push {
     pub channel: Name,
     pub layout: String,
-    /// In the tool's order.
+    /// The versions, in the order in which the migration tool sorts them.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     /// `None` keeps the channel's seeds.
     pub seeds: Option<Vec<Migration>>,
-    /// A new version that sorts before a pushed one is appended last instead of being refused.
+    /// Accept a new version that sorts before an existing version, and append it at the end. Without this flag, such a
+    /// version is refused.
     pub allow_out_of_order: bool,
     /// Conflicting versions are replaced if no tenant has applied them.
     pub replace: bool,
-    /// The versions, or the baseline, whose text may change although tenants have applied them.
+    /// The names of the versions whose text this push may change even if tenants have applied them. The baseline may
+    /// be listed too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repair: Vec<String>,
-    /// A new baseline. The versions that it stands for may be missing from `versions`.
+    /// A new baseline. The versions that it replaces may be missing from `versions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
     /// Allows large objects from now on. False leaves the channel's setting as it is.
@@ -65,26 +67,26 @@ impl Push {
     }
 }
 
-/// What a push did.
+/// A summary of the changes that a push made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pushed {
     pub changed: bool,
-    /// Versions that the channel had and still has.
+    /// The number of existing versions that the channel kept.
     pub kept: u32,
-    /// Versions appended after those.
+    /// The number of versions that were appended after the kept versions.
     pub added: u32,
-    /// How many of the added versions sort before a kept one. They are the first among the added.
+    /// How many of the added versions sort before a kept version. These come first among the added versions.
     pub out_of_order: u32,
-    /// Versions that `replace` removed.
+    /// The number of versions that `replace` removed.
     pub replaced: u32,
-    /// Down scripts of kept versions that were added or corrected.
+    /// The number of kept versions whose down script was added or corrected.
     pub down_scripts: u32,
     pub repeatables_changed: bool,
     pub seeds_changed: bool,
 }
 
-/// Creates or extends a channel. All chunks of its new files must be stored.
+/// Creates or extends a channel. All chunks of the new files must already have been uploaded.
 pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(Change, Pushed), Refusal> {
     let (mut channel, pushed) = merge(state, order)?;
     if !pushed.changed {
@@ -125,7 +127,7 @@ pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name)
     Ok(())
 }
 
-/// The chunks to upload before this push; none if it would be refused anyway.
+/// The chunks that must be uploaded before this push. The set is empty if the push would be refused anyway.
 pub fn missing_chunks(state: &State, order: &Push) -> BTreeSet<ChunkHash> {
     let Ok((channel, _)) = merge(state, order) else {
         return BTreeSet::new();
@@ -248,8 +250,9 @@ fn check(state: &State, order: &Push) -> Result<(), Refusal> {
         let why = format!("the registry stores at most {CHANNELS_MAX} channels; push to one that exists");
         return Err(Refusal::field("channel", why));
     }
-    // After a channel's first push, the pushed files replace those in the agents' local folders. The registry has never
-    // seen those, so it checks only that no tenant has more versions than the push.
+    // After a channel's first push, agents use the pushed files instead of their local folders. The registry has
+    // never seen the local files and cannot compare them. It checks only that no tenant has more versions than the
+    // push.
     let is_ahead = |tenant: &Tenant| {
         tenant.schema.channel == order.channel && tenant.schema.applied as usize > order.versions.len()
     };
@@ -286,9 +289,9 @@ fn check_size(channel: &Channel) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The first pushed version that cannot stay as it is.
+/// The channel's first existing version that conflicts with the push.
 struct Conflict {
-    /// Its index; it and all later versions would have to be replaced.
+    /// The index of that version. To accept the push, this version and all later versions would have to be replaced.
     index: usize,
     field: &'static str,
     problem: String,
@@ -351,7 +354,7 @@ fn first_conflict(
 }
 
 impl Conflict {
-    /// Returns how many versions stay, or refuses if the rest may not be replaced.
+    /// Returns how many existing versions are kept. Refuses the push if the versions after them may not be replaced.
     fn resolve(self, state: &State, order: &Push) -> Result<usize, Refusal> {
         let Conflict { problem, remedy, .. } = &self;
         let user = state.tenants.values().find(|tenant| {
@@ -391,7 +394,8 @@ fn highest_version(state: &State, tenant: &Tenant) -> u32 {
     }
 }
 
-/// The incoming list, with the stored entry wherever only line endings or a byte order mark differ.
+/// Returns the incoming list, but reuses the stored entry for each file that is unchanged apart from line endings or a
+/// byte order mark.
 fn reuse_stored(stored: &[Migration], incoming: &[Migration]) -> Vec<Migration> {
     let stored = by_name(stored);
     let choose = |new: &Migration| {

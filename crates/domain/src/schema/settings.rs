@@ -8,9 +8,9 @@ use crate::machine::state::State;
 use crate::tenant::{Tenant, database_settings};
 use crate::values::Name;
 
-/// The most schemas in a `search_path`.
+/// The maximum number of schemas in a `search_path`.
 pub const SCHEMAS_MAX: usize = 12;
-/// PostgreSQL's limit.
+/// PostgreSQL's limit on the length of an identifier.
 const NAME_BYTES_MAX: usize = 63;
 
 /// A channel's settings. In a channel an empty field means the default; in a push it means "unchanged".
@@ -43,7 +43,7 @@ impl Settings {
         (!names.is_empty()).then(|| names.join(", "))
     }
 
-    /// The settings after a push. The history table stays where it is once the channel has tenants.
+    /// Returns the settings after a push. Refuses to move the history table once the channel has tenants.
     pub(super) fn merge(
         &self,
         state: &State,
@@ -71,7 +71,7 @@ impl Settings {
     }
 }
 
-/// Says why a channel cannot use a schema of this name.
+/// Checks that a channel may use a schema with this name.
 pub fn check_schema(name: &str) -> Result<(), &'static str> {
     check_name(name)?;
     match name.starts_with("pg_") || matches!(name, "_reeve" | "information_schema") {
@@ -80,7 +80,7 @@ pub fn check_schema(name: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Says why a text is not `SCHEMA.NAME`.
+/// Checks that `text` is a valid table name of the form `SCHEMA.NAME`.
 pub fn check_table(text: &str) -> Result<(), &'static str> {
     let (schema, name) = text.split_once('.').ok_or("must be written as SCHEMA.NAME")?;
     check_schema(schema)?;
@@ -95,7 +95,7 @@ fn check_name(name: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Whether a channel has settings, which an older agent would ignore.
+/// Whether a channel has any settings. An older agent would ignore them.
 pub(crate) fn are_set(state: &State, channel: &Name) -> bool {
     state.schemas.get(channel).is_some_and(|channel| !channel.settings.is_empty())
 }
@@ -110,7 +110,8 @@ pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal
     }
 }
 
-/// Why a group cannot hold a database that has settings. These may be the database's own or come from this channel.
+/// Returns the reason, if any, why a group cannot hold a database that has settings. The settings may be the
+/// database's own, or may come from this channel.
 pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
     database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
 }

@@ -1,4 +1,4 @@
-//! The hosts that webhooks and the sinks of change streams may use, and the check of a URL against them.
+//! The list of hosts that webhooks and change streams may send to. This module also checks URLs against that list.
 //!
 //! URL parsers disagree on unusual input. So this parser accepts only plain forms, and callers connect to
 //! [`Destination::url`], which is rebuilt from the parsed parts.
@@ -11,17 +11,17 @@ use serde::{Deserialize, Serialize};
 
 /// The rule for `localhost` and every loopback address, on any port.
 pub const LOOPBACK: &str = "loopback";
-/// The most rules.
+/// The maximum number of rules in the list.
 pub const RULES_MAX: usize = 200;
-/// The longest URL.
+/// The maximum length of a URL.
 pub const URL_BYTES_MAX: usize = 2_000;
-/// The most NATS servers in one URL.
+/// The maximum number of NATS servers in one URL.
 pub const SERVERS_MAX: usize = 16;
 
 /// Each scheme with its default port.
 const SCHEMES: [(&str, u16); 4] = [("https", 443), ("http", 80), ("nats", 4222), ("tls", 4222)];
 
-/// The list that admins keep. It is empty by default, which allows nothing.
+/// The list of allowed hosts, which admins maintain. The default is an empty list, which allows no host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedHosts(BTreeSet<String>);
@@ -34,7 +34,7 @@ pub struct Destination {
     /// A name in lower case, an IPv4 address, or an IPv6 address in brackets.
     pub host: String,
     pub port: u16,
-    /// The path and the query as they were written. They may hold a key.
+    /// The path and the query as they were written. They may contain a secret, such as an API key.
     pub path: String,
 }
 
@@ -53,7 +53,7 @@ impl AllowedHosts {
         self.0.is_empty()
     }
 
-    /// Parses a URL, and refuses it unless a rule allows its host and port. The error never repeats the path.
+    /// Parses a URL, and refuses it unless a rule allows its host and port. The error never includes the URL's path.
     pub fn check(&self, url: &str) -> Result<Destination, String> {
         self.allow(Destination::parse(url)?)
     }
@@ -74,7 +74,7 @@ impl AllowedHosts {
         }
     }
 
-    /// Adds and removes rules that [`parse_rule`] returned. Returns whether the list changed.
+    /// Adds and removes rules, which must have been normalised by [`parse_rule`]. Returns whether the list changed.
     pub(crate) fn change(
         &mut self,
         add: &[String],
@@ -171,8 +171,8 @@ impl Destination {
         Ok(to)
     }
 
-    /// Parses a URL that may list several NATS servers, such as `tls://a:4222,b:4222/subject`. Each server gets the
-    /// path, and may repeat the scheme, as in `NATS_URL`. The result is never empty.
+    /// Parses a URL that may list several NATS servers, such as `tls://a:4222,b:4222/subject`. The path applies to
+    /// every server. The scheme may be repeated before each server, as in `NATS_URL`. The result is never empty.
     pub fn parse_all(url: &str) -> Result<Vec<Destination>, String> {
         let url = url.trim();
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
@@ -257,7 +257,8 @@ fn parse_host(text: &str) -> Result<String, String> {
     if host.len() > 253 || !host.split('.').all(is_label) {
         return Err("the host must be a DNS name, an IPv4 address, or an IPv6 address in brackets".to_owned());
     }
-    // Resolvers read 2130706433, 0x7f.1 and 0177.0.0.1 as addresses.
+    // Resolvers read hosts such as 2130706433, 0x7f.1 and 0177.0.0.1 as IPv4 addresses. Refuse these forms, so that
+    // each address has only one spelling.
     let last = host.rsplit('.').next().unwrap_or_default();
     let is_numeric = last.starts_with("0x") || last.bytes().all(|byte| byte.is_ascii_digit());
     if is_numeric && host.parse::<Ipv4Addr>().is_err() {
@@ -266,7 +267,7 @@ fn parse_host(text: &str) -> Result<String, String> {
     Ok(host)
 }
 
-/// An IPv4-mapped address counts as the IPv4 address.
+/// Formats an IPv6 address as a host. An IPv4-mapped address is written as the plain IPv4 address.
 fn address_text(address: Ipv6Addr) -> String {
     match address.to_ipv4_mapped() {
         Some(mapped) => mapped.to_string(),
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_allowed_only_by_its_real_host_and_port() {
+    fn a_url_is_allowed_only_if_a_rule_matches_its_real_host_and_port() {
         let hosts = AllowedHosts::from_rules([
             "billing.example.com",
             "erp.example.com:8443",

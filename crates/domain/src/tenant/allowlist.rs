@@ -17,7 +17,7 @@ pub struct SetAllowlist {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub etag: String,
-    /// Empty means the fleet's default.
+    /// The allowed addresses. An empty list means that the fleet's default allowlist applies.
     pub allowlist: Vec<Cidr>,
     #[serde(default, skip_serializing_if = "SchedulingOptions::is_plain")]
     pub turn: SchedulingOptions,
@@ -56,9 +56,10 @@ pub fn allow(state: &mut State, at: Stamp, actor: &str, order: SetAllowlist) -> 
     Ok(change)
 }
 
-/// Gives the tenant to the operation, if the tenant is active or suspended.
+/// Locks the tenant for the operation. Fails unless the tenant is active or suspended.
 pub(crate) fn hold(tenant: &mut Tenant, operation: &OperationId) -> Result<(), Refusal> {
     if !matches!(tenant.status, Status::Active | Status::Suspended) {
+        // In this message, "doors" means the tenant's HBA rules.
         return Err(tenant.wrong_state("only an active or a suspended tenant has doors to change"));
     }
     tenant.operation = Some(operation.clone());

@@ -12,7 +12,7 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// The tenants of one State, counted.
+/// The tenant counts for one version of the state.
 #[derive(Debug, Default)]
 pub struct TenantCounts {
     counted: OrdMap<TenantId, Arc<Tenant>>,
@@ -29,14 +29,15 @@ struct OldestCredential {
 }
 
 impl TenantCounts {
-    /// Counts a State for the first time.
+    /// Counts all tenants of a state from scratch.
     pub fn of(state: &State) -> TenantCounts {
         let mut census = TenantCounts::default();
         census.take(state);
         census
     }
 
-    /// Updates the counts for a new State. It scans all tenants only when it must find a new oldest credential.
+    /// Updates the counts to match a newer state. All tenants are scanned only if the oldest credential is gone and
+    /// the next oldest must be found.
     pub fn take(&mut self, state: &State) {
         let before = std::mem::replace(&mut self.counted, state.tenants.clone());
         for change in before.diff(&state.tenants) {

@@ -1,8 +1,8 @@
 //! The operation that builds a channel's template database for a new version.
 //!
-//! The template is a tenant that never becomes active, so it holds no customer's data. It is onboarded like any new
-//! tenant, the caller's command migrates it, the caller receives its dump, and it is removed. New tenants on any
-//! group are loaded from that dump.
+//! The template is a tenant that never becomes active, so it holds no customer data. It is onboarded like any new
+//! tenant. The caller's command then migrates the template, and the caller receives a dump of it. Finally, the
+//! template is removed. New tenants on any group are loaded from that dump.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,8 @@ const GOALS: [Goal; 10] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Build {
-    /// If this names no regions, a region with capacity is chosen, preferably one that has tenants of the channel.
+    /// The order that creates the template's tenant. If it lists no regions, a region with free capacity is chosen.
+    /// Regions that already have tenants of the channel are preferred.
     pub create: Create,
     pub template: Template,
 }
@@ -45,7 +46,7 @@ pub struct Build {
 pub struct Template {
     /// The new version's name.
     pub version: String,
-    /// The extensions to install. The agent creates those that need a superuser before the command runs.
+    /// The extensions to install. If an extension needs a superuser, the agent creates it before the command runs.
     pub extensions: Vec<String>,
 }
 
@@ -77,7 +78,8 @@ pub(super) fn build(state: &mut State, at: Stamp, actor: &str, order: Build) -> 
     task::start(state, at, actor, new)
 }
 
-/// The template's allowed regions: its home region, then all others, because a standby may be anywhere.
+/// Returns the template's allowed regions, with its home region first. All other regions are allowed too, because the
+/// chosen group may have a standby in any region.
 pub(super) fn regions(state: &State, create: &Create, channel: &Name) -> Result<Vec<Name>, Refusal> {
     let anywhere = Create { regions: state.regions.keys().cloned().collect(), ..create.clone() };
     let all = &anywhere.regions;
@@ -98,7 +100,8 @@ impl Workflow for Template {
         Ok(())
     }
 
-    /// These steps need no undo of their own, because removing the HBA rules ends every login.
+    /// These steps need no undo of their own. Undoing the earlier `OpenDoors` step removes the HBA rules, which ends
+    /// every login.
     fn skips_undo(&self, goal: Goal) -> bool {
         matches!(goal, Goal::RunCommand | Goal::CloseDoors)
     }

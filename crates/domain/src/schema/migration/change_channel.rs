@@ -1,4 +1,4 @@
-//! Moves a tenant to another channel that has every migration which the tenant has applied.
+//! Moves a tenant to another channel. The new channel must contain every migration that the tenant has applied.
 //!
 //! The two channels may number those migrations differently. So the change is followed by a migration operation that
 //! runs no migration file: the agent only renumbers the applied migrations that are recorded in the database.
@@ -135,11 +135,12 @@ fn check_settings(old: &Channel, new: &Channel) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns an applied version's number in `new`, and makes `new` accept every text that the version has had.
+/// Returns the number that an applied version has in the `new` channel. Also makes `new` accept every checksum that
+/// `old` accepts for this version.
 fn carry_over(old: &Channel, number: u32, version: &Migration, new: &mut Channel) -> Result<u32, String> {
     let name = &version.name;
     let by_name = new.versions.iter().position(|other| other.name == *name);
-    // A dump's file name is arbitrary, so it is matched by position.
+    // A dump's file name is arbitrary, so a dump can also be matched by its position in the channel.
     let by_place = (old.layout == schema::DUMP_LAYOUT).then_some(number as usize - 1);
     let Some(index) = by_name.or(by_place).filter(|index| *index < new.versions.len()) else {
         return Err(format!(

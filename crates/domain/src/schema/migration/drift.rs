@@ -1,4 +1,5 @@
-//! Drift checks, which compare a tenant's database with one built from its version's files.
+//! Drift checks. A check compares a tenant's database with a reference database that is built from the migration files
+//! of the tenant's version.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +14,11 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most differences that are kept for one tenant.
+/// The maximum number of differences that are stored for one tenant.
 pub const DIFFERENCES_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 300;
 
-/// What a check found.
+/// The result of a drift check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checked {
@@ -138,7 +139,8 @@ impl Workflow for CheckDrift {
         Ok(())
     }
 
-    /// Records a failed check. A check that was preempted by another operation is not recorded, and so stays requested.
+    /// Records a failed check. If another operation preempted the check, nothing is recorded, and the request for the
+    /// check stays queued.
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         if operation.status != Status::Done && operation.reason != PREEMPTED {
             record(state, at, &operation.tenant, Err(&operation.detail));

@@ -1,7 +1,8 @@
 //! The operation that migrates one tenant to another version, and the command that pins a tenant at a version.
 //!
-//! The operation has one step, which runs a single file and is repeated, so the registry records each version. After a
-//! failure, the step's undo cleans up and reports the database's version. Versions that were applied stay applied.
+//! The operation has one step, which is repeated for each migration file. This lets the registry record every version
+//! that the tenant reaches. After a failure, the step's undo cleans up and reports the database's version. Versions
+//! that were applied stay applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use crate::tenant::readiness::Cause;
 use crate::tenant::{self, Tenant};
 use crate::values::Name;
 
-/// The code of a failure that left a file half-applied.
+/// The reason code of a failure that left a file half-applied.
 pub const HALF_APPLIED: &str = "HALF_APPLIED";
 const RESTORE_POINTS_MAX: usize = 16;
 const PATH_BYTES_MAX: usize = 1_024;
@@ -28,7 +29,7 @@ const PATH_BYTES_MAX: usize = 1_024;
 pub struct LockLimits {
     /// The lock timeout of one attempt.
     pub timeout_ms: u64,
-    /// The total time for all attempts at one transaction.
+    /// The time limit for all attempts to run one transaction.
     pub retry_for_ms: u64,
 }
 
@@ -40,7 +41,7 @@ impl Default for LockLimits {
     }
 }
 
-/// What an operator decided about a half-applied file.
+/// An operator's decision on how to handle a half-applied file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Repair {
     Retry,
@@ -54,8 +55,8 @@ pub enum Repair {
 pub struct Request {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The target version's number or name. If it is empty, the target is the version that `repair` results in or,
-    /// without a repair, the version that the tenant should have.
+    /// The target version's number or name. If this is empty and `repair` is set, the target is the version that
+    /// results from the repair. If neither is set, the target is the version that the tenant should have.
     pub version: String,
     pub locks: LockLimits,
     pub repair: Option<Repair>,
@@ -63,7 +64,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The version that it takes the tenant to.
+    /// The version to which this request migrates the tenant.
     pub fn target(&self, state: &State, tenant: &Tenant) -> Result<u32, Refusal> {
         let (name, applied) = (&tenant.schema.channel, tenant.schema.applied);
         let channel = versions::pushed(state, name)?;
@@ -72,7 +73,7 @@ impl Request {
                 half.version - u32::from(half.down)
             }
             ("", Some(_), _) => applied,
-            // Only an explicit version runs down scripts.
+            // Never go below the applied version. A downgrade needs an explicit target version.
             ("", None, _) => versions::wanted(state, tenant).max(applied),
             (text, ..) => version_names::resolve(state, name, channel, text)?,
         })
@@ -94,7 +95,7 @@ pub struct Migrate {
     pub locks: LockLimits,
     pub repair: Option<Repair>,
     pub rollout: Option<RolloutId>,
-    /// The channel's `repeatables_changed` when the operation began.
+    /// The value that the channel's `repeatables_changed` had when the operation began.
     pub repeatables: Option<Stamp>,
     pub is_complete: bool,
 }
@@ -105,7 +106,7 @@ pub struct Migrate {
 pub struct Changed {
     pub version: u32,
     pub checksum: String,
-    /// The time just before that version's file began to run.
+    /// The time just before the migration file of `version` began to run.
     pub started: Option<Stamp>,
     pub is_complete: bool,
     pub half_applied: Option<HalfApplied>,
@@ -161,7 +162,7 @@ impl Migrate {
         }
     }
 
-    /// Whether it may run down scripts.
+    /// Whether this migration is a downgrade, and so may execute down scripts.
     pub fn is_down(&self) -> bool {
         self.target < self.from
     }
@@ -219,14 +220,15 @@ impl Workflow for Migrate {
         result: Option<StepResult>,
     ) -> Result<(), Refusal> {
         let Some(StepResult::SchemaChanged(changed)) = result else {
-            // If an undo could not read the database, the last report stays valid.
+            // An undo has no result if it could not read the database. The version that was last reported then stays
+            // valid.
             return if operation.status == Status::Undoing { Ok(()) } else { Err(task::missing_result()) };
         };
         let id = &operation.tenant;
         let before = state.tenant(id)?.schema.applied;
         let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
-        // If this file filled a gap, the tenant's version jumps over the later versions that it already had. That may
-        // take it past the target.
+        // The tenant may have applied later versions out of order. If this file filled the gap before those versions,
+        // the tenant's version jumps ahead to include them, and may end up above the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
         if has_jumped {
             self.target = self.target.max(changed.version);
@@ -265,7 +267,7 @@ impl Workflow for Migrate {
     }
 }
 
-/// What an operator can do about a half-applied file.
+/// Returns advice for the operator on how to handle a half-applied file.
 pub fn half_applied_advice(tenant: &Tenant, half: &HalfApplied) -> String {
     format!(
         "{} stopped half-way outside a transaction. Run `reeve tenant migrate {} --retry` to go on where it stopped, \
@@ -284,7 +286,7 @@ pub fn is_in_use(tenant: &Tenant) -> bool {
 #[serde(deny_unknown_fields)]
 pub struct Pin {
     pub tenant: TenantId,
-    /// A number or name. Empty: the version that it has.
+    /// The version's number or name. If this is empty, the tenant is pinned at its current version.
     pub version: String,
     pub unpin: bool,
 }

@@ -1,7 +1,7 @@
 //! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
 //!
-//! A tenant has applied every migration up to the version in its row, and also those in [`TenantSchema::later`].
-//! If its `schema.target` is not 0, the tenant is pinned at that version.
+//! A tenant has applied every migration up to its `schema.applied`, and also the versions in [`TenantSchema::later`].
+//! If a tenant's `schema.target` is not 0, the tenant is pinned at that version.
 
 pub mod build_template;
 pub mod change_channel;
@@ -27,7 +27,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::code_migrations;
 
-/// What the state holds about migrations.
+/// The part of the registry's state that tracks migrations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Migrations {
@@ -38,17 +38,18 @@ pub struct Migrations {
     pub drift_requests: OrdSet<TenantId>,
 }
 
-/// What is known about one tenant's schema in addition to its version.
+/// Details about one tenant's schema, in addition to its version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantSchema {
     /// For each of the tenant's latest versions, the time just before it was applied.
     pub restore_points: BTreeMap<u32, Stamp>,
     pub half_applied: Option<HalfApplied>,
-    /// The channel's `repeatables_changed` when the repeatable files last ran in this tenant.
+    /// The value that the channel's `repeatables_changed` had when the repeatable files last ran in this tenant.
     pub repeatables: Option<Stamp>,
     pub drift: Option<drift::LastCheck>,
-    /// Versions that the tenant has applied after a gap, because it applied them in a different order than its channel.
+    /// Versions that the tenant has applied although it lacks an earlier version. Such a gap arises when the tenant
+    /// applied its migrations in a different order than the channel lists them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub later: BTreeSet<u32>,
 }
@@ -58,7 +59,7 @@ pub struct TenantSchema {
 #[serde(deny_unknown_fields)]
 pub struct HalfApplied {
     pub version: u32,
-    /// The file is the version's down script.
+    /// Whether the file is the version's down script.
     pub down: bool,
     pub path: String,
     pub started: Stamp,
@@ -134,8 +135,8 @@ impl Order {
                 Description::new(RELEASE_0_2, "rollout.exec", on_fleet(ExportTenant), Effect::ExecsRollout(&order.start))
                     .implies(&["tenant.migrate", "tenant.export"])
                     .detail(move || order.start.summary()),
-            // A trial has a policy action of its own. It changes no tenant, and must not use up the approval for the
-            // real push or import that follows it.
+            // Policies treat a trial as a separate action. A trial changes no tenant, and must not use up the
+            // approval for the real push or import that follows.
             Order::TryPush(order) =>
                 Description::new(RELEASE_0_3, "schema.try", on_fleet(PushSchema), Effect::Channel(&order.push.channel))
                     .checked_as("schema.try")
@@ -235,7 +236,8 @@ impl Migrations {
         Arc::make_mut(self.tenants.entry(tenant.clone()).or_default())
     }
 
-    /// Forgets what no longer holds after a migration or a restore has left the database at `version`.
+    /// Clears the schema details that are out of date after a migration or a restore has left the database at
+    /// `version`.
     pub(crate) fn version_changed(&mut self, tenant: &TenantId, version: u32) {
         let Some(schema) = self.tenants.get_mut(tenant).map(Arc::make_mut) else {
             return;

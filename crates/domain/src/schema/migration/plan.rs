@@ -1,4 +1,4 @@
-//! Plans rollouts and drift checks: which tenants to start now, or what to wait for.
+//! Decides which tenants to migrate or check for drift now, and what a rollout has to wait for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,10 +12,10 @@ use crate::schema::migration::rollout::{Rollout, Stage};
 use crate::tenant::Tenant;
 use crate::values::{Name, Slug};
 
-/// The most drift checks that are open at once in one group.
+/// The maximum number of drift checks that are open at once in one group.
 const CHECKS_PER_GROUP: usize = 2;
 const CHECK_EVERY_MS: u64 = 24 * 3_600_000;
-/// The most scheduled checks that are queued at once.
+/// The maximum number of daily drift checks that are added to the queue in one batch.
 const SCHEDULED_MAX: usize = 200;
 
 /// What the controller should do about a running rollout.
@@ -26,7 +26,7 @@ pub enum Decision {
     Wait(Reason),
 }
 
-/// Why a rollout starts nothing now.
+/// Why a rollout cannot start a migration right now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
     Migrations,

@@ -1,7 +1,8 @@
 //! The operation that tries a push or an import on a scratch database.
 //!
-//! The scratch database is that of a tenant which never becomes active, and is removed however the trial ends. For a
-//! push, that tenant is on a copy of the channel, so no other tenant can get the files before they have passed.
+//! The scratch database belongs to a tenant that never becomes active. The tenant is removed whether the trial
+//! succeeds or fails. To try a push, the tenant uses a copy of the channel, so no other tenant can get the files
+//! before they have passed the trial.
 
 use std::sync::Arc;
 
@@ -17,25 +18,25 @@ use crate::schema::{self, Push};
 use crate::tenant::{self, Create};
 use crate::values::Name;
 
-/// The name prefix of a push's scratch tenant and of its channel.
+/// The name prefix of the scratch tenant and the channel copy that are created to try a push.
 pub const PREFIX: &str = "trial-";
 
 const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
 const AFTER: [Goal; 5] =
     [Goal::CloseDoors, Goal::DropDatabase, Goal::DropRoles, Goal::ProveAbsence, Goal::Release];
 
-/// An order to run a push's files.
+/// An order to try a push's files on a scratch database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TryPush {
-    /// The scratch tenant. Its channel names the copy of the pushed channel.
+    /// The scratch tenant. Its `channel` is the name to give to the copy of the pushed channel.
     pub create: Create,
     pub push: Push,
     /// Run the squashed versions instead of the baseline.
     pub without_baseline: bool,
 }
 
-/// An order to load a dump that the actor sends.
+/// An order to try an import. The actor sends a dump, which is loaded into a scratch database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TryImport {
@@ -55,7 +56,7 @@ pub struct Load {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Trial {
-    /// A push's trial, with the name of the channel's copy.
+    /// The trial of a push. Holds the name of the copied channel.
     Push(Name),
     Import(Load),
 }

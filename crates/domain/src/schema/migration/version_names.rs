@@ -1,4 +1,4 @@
-//! Finds a version by what its team calls it: `V3`, `20240611120000`, `0003_orders` or the file's name.
+//! Finds a version by the name that developers use for it: `V3`, `20240611120000`, `0003_orders` or the file's name.
 //!
 //! A bare number is a position in the channel's list, as it has been since release 0.1.
 
@@ -11,18 +11,19 @@ use crate::values::Name;
 /// A version's name, and the path of its file.
 pub type Version<'a> = (&'a str, &'a str);
 
-/// The version that a text names.
+/// The result of looking up a version from the text that a user entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its position in the list, from 1. 0 is the empty database.
+    /// The version's position in the channel's list, counted from 1. Position 0 is the empty database.
     pub number: u32,
-    /// The text was read as a position in the list.
+    /// Whether the text was read as a position in the list.
     pub is_by_place: bool,
-    /// A different version that the text could also mean, because that version's name starts with this number.
+    /// Set if the text was read as a position, but is also the number at the start of another version's name. Holds
+    /// the position of that other version.
     pub other: Option<u32>,
 }
 
-/// Finds the version that `text` names. `channel` is used only in the error, which explains what to do.
+/// Finds the version that `text` refers to. `channel` is used only in the error message.
 pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found, String> {
     let (text, newest) = (text.trim(), versions.len() as u32);
     let matching = |test: &dyn Fn(&str) -> bool| -> Vec<u32> {
@@ -69,7 +70,8 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
     }
 }
 
-/// The version that a command names. Before cluster version 10, `V3` was the third version.
+/// Resolves the version text in a command to a position in the channel. While the cluster version is below 10, `V3`
+/// always means the third version.
 pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal> {
     if state.cluster.version < RELEASE_0_2 {
         return super::versions::parse(name, channel, text);
@@ -81,8 +83,9 @@ pub fn resolve(state: &State, name: &Name, channel: &Channel, text: &str) -> Res
     Ok(found.number)
 }
 
-/// How messages name a version: by its name, or by its number if the name is unknown. Before cluster version 10 it is
-/// always the number, because messages are stored in State and older nodes must produce the same text.
+/// Returns the label of a version for use in messages: its name, or its number if the name is unknown. While the
+/// cluster version is below 10, the label is always the number. Messages are stored in the replicated state, so newer
+/// nodes must produce the same text as older nodes.
 pub fn label(state: &State, channel: &Name, version: u32) -> String {
     match super::versions::name(state, channel, version) {
         name if name.is_empty() || state.cluster.version < RELEASE_0_2 => version.to_string(),
@@ -94,7 +97,8 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The parts of the number that a name starts with, and the rest. `V01_2.0__a` has the parts 1 and 2.
+/// Splits a name into the parts of its leading version number and the rest of the name. For `V01_2.0__a`, the parts
+/// are 1 and 2.
 fn leading_number(name: &str) -> Option<(Vec<&str>, &str)> {
     // A subfolder's number is not a version.
     if name.contains('/') {
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_found_by_the_name_that_its_team_uses() {
+    fn a_version_is_found_by_name_number_path_or_position() {
         let flyway = "V1__a V1.1__b V2__c V3__d V10";
         let drizzle = "0000_a 0001_b 0002_c";
         let dated = "20240101000000_a 2024-06-11-120000_b";

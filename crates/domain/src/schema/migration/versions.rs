@@ -1,4 +1,4 @@
-//! Which version a tenant should have, and whether it can get there.
+//! Decides which version a tenant should have, and whether the tenant can be migrated to that version.
 
 use super::rollout;
 use crate::machine::refusal::Refusal;
@@ -8,7 +8,8 @@ use crate::schema::{self, Channel};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Finds a pushed channel. Only for those does the registry know the versions' names and down scripts.
+/// Finds a channel that was pushed to the registry. Fails for a channel that exists only as a folder on agents,
+/// because the registry does not know its version names or down scripts.
 pub fn pushed<'a>(state: &'a State, name: &Name) -> Result<&'a Channel, Refusal> {
     state.schemas.get(name).map(AsRef::as_ref).ok_or_else(|| {
         let why = match schema::channel_names(state).contains(name) {
@@ -37,7 +38,7 @@ pub fn parse(name: &Name, channel: &Channel, text: &str) -> Result<u32, Refusal>
     })
 }
 
-/// A channel's newest version, whether it is pushed or a folder on agents.
+/// A channel's newest version. The channel may have been pushed, or may exist only as a folder on agents.
 pub fn newest(state: &State, name: &Name) -> u32 {
     if let Some(channel) = state.schemas.get(name) {
         return channel.versions.len() as u32;
@@ -60,14 +61,15 @@ pub fn has(state: &State, tenant: &Tenant, version: u32) -> bool {
     version <= tenant.schema.applied || known.is_some_and(|known| known.later.contains(&version))
 }
 
-/// The highest version that a tenant has applied. It may lack lower ones.
+/// The highest version that a tenant has applied. The tenant may still lack some lower versions.
 pub fn highest(state: &State, tenant: &Tenant) -> u32 {
     let known = state.migrations.tenants.get(&tenant.id);
     let later = known.and_then(|known| known.later.last());
     later.copied().unwrap_or(tenant.schema.applied)
 }
 
-/// The version that a channel's tenants should have: the newest, unless a rollout since the last push chose another.
+/// The version that a channel's tenants should have. This is the newest version, unless a rollout has chosen a
+/// different version since the last push.
 pub fn current(state: &State, name: &Name) -> u32 {
     let open = rollout::open(state, name).filter(|open| open.selection.is_everything());
     let chosen = || state.schemas.get(name)?.current;
@@ -84,7 +86,7 @@ pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
     }
 }
 
-/// The version to onboard a tenant at. 0 lets the agent use the newest version in its folder.
+/// The version at which to onboard a tenant. A result of 0 means that the agent uses the newest version in its folder.
 pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
     // On a channel of code migrations, use the version of the last completed rollout, because an open rollout may still
     // be aborted. The open rollout will then migrate the new tenant too.
@@ -119,7 +121,8 @@ pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
     changed.is_some_and(|changed| changed >= tenant.created && applied != Some(changed))
 }
 
-/// Refuses a downgrade that lacks a down script, and suggests a restore that would reach the same version.
+/// Refuses a downgrade if a version that must be undone has no down script. The error suggests a restore that would
+/// reach the target version instead.
 pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Result<(), Refusal> {
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
     let highest = highest(state, tenant);

@@ -32,7 +32,7 @@ pub enum Order {
     Manage(Manage),
     Report(Report),
     Edit(Box<Edit>),
-    /// Removes the ended streams whose last events were not sent in time.
+    /// Removes each ended stream whose final event was not sent in time.
     Expire,
 }
 
@@ -104,7 +104,7 @@ impl Order {
 }
 
 impl Spec {
-    /// For audit records and approvals.
+    /// Describes the stream for audit records and approvals.
     pub fn summary(&self) -> String {
         let channel = self.source.channel().map(|name| format!("channel {name} "));
         let tables = match self.tables.len() {
@@ -118,7 +118,7 @@ impl Spec {
     }
 }
 
-/// The tenants that a new stream from this source would have.
+/// The tenants that a new stream from this source would cover.
 pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
     let channel = match source {
         Source::Tenant(id) => return state.tenant(id).into_iter().collect(),
@@ -134,13 +134,15 @@ pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
         .collect()
 }
 
-/// The default region of a new sink: the only one that the source's tenants allow.
+/// The default region of a new sink. There is a default only if the source's tenants, taken together, allow exactly
+/// one region.
 pub fn default_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     check_source(state, source)?;
     only_region(state, source)
 }
 
-/// Like [`default_region`], without checking that a stream can be added to the source. Edits use this.
+/// Like [`default_region`], but does not check that a stream can be added to the source. This is used when an existing
+/// stream is edited.
 pub fn only_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     let tenants = tenants_of(state, source);
     let mut regions: BTreeSet<&Name> = tenants.iter().flat_map(|tenant| &tenant.regions).collect();
@@ -150,7 +152,7 @@ pub fn only_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     }
 }
 
-/// Normalizes names to "schema.table". Case is kept, as PostgreSQL stores it.
+/// Normalizes table names to "schema.table". Case is not changed, so each name must be spelled as PostgreSQL stores it.
 pub fn parse_tables(names: &[String]) -> Result<Vec<String>, Refusal> {
     if names.len() > TABLES_MAX {
         let why = format!("may have at most {TABLES_MAX} names; name none to stream all tables");

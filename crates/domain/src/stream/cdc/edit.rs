@@ -18,9 +18,10 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::lineage;
 
-/// The most sets of earlier rules that one definition keeps.
+/// The maximum number of earlier rule sets that one definition keeps.
 pub const EARLIER_MAX: usize = 8;
-/// The size limit for a definition's present, earlier and proposed rules together. An agent gets them in one message.
+/// The limit on the combined size of a definition's current, earlier and proposed rules. An agent receives all of them
+/// in one message.
 const ALL_RULES_BYTES_MAX: usize = 2 * RULES_BYTES_MAX;
 
 /// Replaces a definition's spec.
@@ -28,7 +29,8 @@ const ALL_RULES_BYTES_MAX: usize = 2 * RULES_BYTES_MAX;
 #[serde(deny_unknown_fields)]
 pub struct Edit {
     pub spec: Spec,
-    /// The `Edits::changed` of the definition that `spec` was derived from.
+    /// The value of `Edits::changed` when the caller read the definition. The edit is refused if the definition has
+    /// been edited since then.
     pub base: u64,
 }
 
@@ -38,7 +40,7 @@ pub struct Edit {
 pub struct Edits {
     /// The revision at which an edit was last proposed or took effect.
     pub changed: u64,
-    /// The edit that set the present tables and masking rules. 0: they are unchanged since creation.
+    /// The number of the edit that set the current tables and masking rules. 0 if they were never edited.
     pub in_force: u64,
     pub proposal: Option<Proposal>,
     /// The last edit that did not take effect, and why.
@@ -47,7 +49,7 @@ pub struct Edits {
     pub earlier: Vec<Earlier>,
 }
 
-/// An edit that waits for the agents' check.
+/// An edit that takes effect only after the agents have checked it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proposal {
@@ -70,19 +72,20 @@ impl Edits {
         self.changed == 0
     }
 
-    /// The number of the edit that waits, or 0.
+    /// The number of the pending edit, or 0 if no edit is pending.
     pub fn pending(&self) -> u64 {
         self.proposal.as_ref().map_or(0, |proposal| proposal.number)
     }
 
-    /// The rules that the rows at this stream's sink may still follow.
+    /// The earlier rules that still matter to this stream, because its sink may hold rows that were sent under them.
     pub fn earlier_of(&self, stream: &Stream) -> impl Iterator<Item = &Earlier> {
         let since = stream.outdated_by;
         let all = self.earlier.iter();
         all.filter(move |earlier| since != 0 && earlier.replaced_by >= since)
     }
 
-    /// Identifies a stream's present, earlier and proposed rules without reading them. Never 0.
+    /// A hash that identifies a stream's current, earlier and proposed rules. It is computed from edit numbers, not
+    /// from the rules themselves, and is never 0.
     pub fn rules_hash(&self, stream: &Stream) -> u64 {
         let hash = digest::of(&(&stream.id, self.in_force, stream.outdated_by, self.pending()));
         u64::from_be_bytes(hash.first_chunk().copied().unwrap_or_default()).max(1)
@@ -115,7 +118,7 @@ pub(super) fn apply(state: &mut State, Edit { spec, base }: Edit) -> Result<Chan
     Ok(change)
 }
 
-/// The definition that an edit of this stream changes.
+/// Finds the definition to edit. Fails if `id` is one tenant's part of a channel's stream.
 pub fn definition<'a>(state: &'a State, id: &StreamId) -> Result<&'a Definition, Refusal> {
     match (state.cdc.definitions.get(id), state.cdc.streams.get(id)) {
         (Some(definition), _) => Ok(definition),
@@ -129,8 +132,8 @@ pub fn definition<'a>(state: &'a State, id: &StreamId) -> Result<&'a Definition,
 }
 
 fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> {
-    // Check the sink only if it changes, so that a stream that is stopped because of its sink can still rotate its
-    // secret.
+    // Check the sink only if the edit changes it. A stream may be stopped because its sink is no longer allowed, and
+    // its secret must still be rotatable then.
     let has_new_sink = known.spec.sink != spec.sink;
     if has_new_sink {
         command::check_sink(state, &spec.sink)?;
@@ -159,8 +162,8 @@ fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> 
     }
 }
 
-/// The streams whose agents must check a proposal. For a channel, this excludes tenants whose stream never ran or whose
-/// agent is silent, so that they do not block the others.
+/// The streams whose agents must check a proposal. For a channel, a tenant is left out if its stream never ran or its
+/// agent has stopped reporting. Otherwise that tenant would block the edit for all other tenants.
 pub fn checkers<'a>(state: &'a State, id: &StreamId) -> Vec<&'a Stream> {
     let mut views = status::views(state, None);
     views.retain(|view| view.stream.definition == *id && view.is_ordered());
@@ -178,7 +181,7 @@ pub(super) fn is_checked(state: &State, id: &StreamId) -> bool {
     !checkers.is_empty() && checkers.iter().all(|stream| Some(stream.checked) == pending)
 }
 
-/// Records one agent's check of a proposal. `error` is empty if it passed.
+/// Records one agent's check of a proposal. `error` is empty if the check passed.
 pub(super) fn record_check(state: &mut State, stream: &Stream, number: u64, error: &str) {
     let id = &stream.definition;
     let definition = state.cdc.definitions.get(id);
@@ -186,7 +189,8 @@ pub(super) fn record_check(state: &mut State, stream: &Stream, number: u64, erro
         return;
     }
     if !error.is_empty() && checkers(state, id).iter().any(|one| one.id == stream.id) {
-        // Name the tenant by id, since this text outlives the tenant.
+        // Refer to the tenant by its id, not its slug, because this text stays in the state after the tenant is
+        // deleted.
         let why = match stream.id == *id {
             true => error.to_owned(),
             false => format!("tenant {}: {error}", stream.tenant),

@@ -1,5 +1,5 @@
-//! Keeps the streams of a tenant that was deleted or has left the channel, until their sinks have received a last event
-//! that announces the end.
+//! Tracks streams that have ended because their tenant was deleted or left the channel. Such a stream is kept until
+//! its sink has received a last event, which announces that the stream has ended.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,17 +14,17 @@ use crate::values::{Name, Slug};
 /// How long an agent keeps trying to send the last event.
 pub const KEPT_MS: u64 = 24 * 3_600_000;
 
-/// What an agent needs to send a stream's last event.
+/// An ended stream, with the data that an agent needs in order to send its last event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ended {
-    /// The definition whose id is the associated data of `secrets`.
+    /// The id of the stream's definition. It is needed to decrypt `secrets`, as their associated data.
     pub definition: StreamId,
     pub tenant: TenantId,
     pub slug: Slug,
     /// The tenant's last group, whose primary sends the event.
     pub group: Name,
-    /// Higher than every generation that the stream has had.
+    /// The generation of the last event. It is higher than every generation that the stream has had.
     pub generation: u64,
     pub reason: Reason,
     pub at: Stamp,
@@ -41,7 +41,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The reason as the last event names it.
+    /// The reason as it is written in the last event.
     pub fn as_str(self) -> &'static str {
         match self {
             Reason::TenantDeleted => "tenant_deleted",
@@ -56,7 +56,7 @@ impl Ended {
     }
 }
 
-/// The ended streams whose last event the primary of this group should send now.
+/// The ended streams for which this group's primary should now send a last event.
 pub fn ordered<'a>(
     state: &'a State,
     group: &'a Group,
@@ -72,14 +72,15 @@ pub fn ordered<'a>(
     })
 }
 
-/// The ended stream with this id, if this agent is the primary of its last group.
+/// The ended stream with this id, provided that this agent is the primary of the tenant's last group.
 pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a Ended> {
     let ended = state.cdc.ended.get(id)?;
     let group = state.groups.get(&ended.group)?;
     state.is_primary(group, agent).then_some(ended)
 }
 
-/// Call before streams are removed, while their tenant still exists. A stream that never ran needs no last event.
+/// Records the matching streams as ended, so that their sinks get a last event. Streams that never ran are skipped.
+/// Call this before removing the streams, while their tenant still exists.
 pub(crate) fn keep(state: &mut State, reason: Reason, is_removed: impl Fn(&Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

@@ -28,20 +28,21 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can run streams.
 pub const CAPABILITY: &str = "cdc";
-/// The capability that an agent reports if it also supports edits, sink credentials, several NATS servers, omitted
-/// rules and last events.
+/// The capability that an agent reports if it also supports edits, sink credentials, several NATS servers and last
+/// events. Such an agent also remembers a stream's rules, so the registry can omit them from later messages.
 pub const EDIT_CAPABILITY: &str = "cdc_edit";
-/// The most streams that run in one group.
-/// Each has a replication slot and a WAL sender, which reads all of the server's WAL.
+/// The maximum number of streams that run in one group.
+/// Each stream needs a replication slot and a WAL sender, and each WAL sender reads all of the server's WAL.
 pub const PER_GROUP_MAX: usize = 100;
-/// The most streams of one channel.
+/// The maximum number of streams that can be defined for one channel.
 pub const PER_CHANNEL_MAX: usize = 8;
-/// The most tables that one stream names.
+/// The maximum number of tables that one stream may list.
 pub const TABLES_MAX: usize = 5_000;
 /// The size limit for one stream's table names and encoded masking rules.
 /// 2,000 tables of 16 columns need about 900 KiB.
 pub const RULES_BYTES_MAX: usize = 1_280 << 10;
-/// `TABLES_MAX` and `RULES_BYTES_MAX` in release 0.2, whose agents get the rules of all their streams in every message.
+/// The values of `TABLES_MAX` and `RULES_BYTES_MAX` for agents of release 0.2. They are lower because those agents
+/// receive the rules of all their streams in every message.
 const TABLES_MAX_0_2: usize = 200;
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 /// The prefix of a stream's resource name in audit records.
@@ -52,58 +53,61 @@ pub const RESOURCE_PREFIX: &str = "cdc/";
 #[serde(deny_unknown_fields)]
 pub struct Cdc {
     pub definitions: OrdMap<StreamId, Arc<Definition>>,
-    /// A tenant's own stream has the id of its definition.
+    /// A stream that was defined for a single tenant has the same id as its definition.
     pub streams: OrdMap<StreamId, Stream>,
-    /// Why the last few streams were refused, for the callers that wait for them. Oldest first.
+    /// The last few streams that agents refused, oldest first. A caller that is waiting for a new stream to start
+    /// finds the reason for the refusal here.
     pub refused: Vec<Refused>,
-    /// The tenants that are clones, and so get no stream from their channel. An entry stays after its tenant is
+    /// The tenants that are clones. A clone gets no stream from its channel. An entry stays after its tenant is
     /// deleted.
     pub copies: OrdSet<TenantId>,
-    /// Removed streams whose sinks are still to get the last event. Left out while empty.
+    /// Removed streams whose sinks have not yet received the last event. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub ended: OrdMap<StreamId, last_event::Ended>,
 }
 
-/// What a user asked for.
+/// A stream as a user defined it, for one tenant or for a whole channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Definition {
     pub spec: Spec,
     pub paused: bool,
-    /// Whether an agent has accepted one of this definition's streams, or there was no stream to check. While this is
-    /// false, an agent's refusal of a stream removes the whole definition.
+    /// True once an agent has accepted one of this definition's streams. Also true if there was no stream to check
+    /// when the definition was created. If an agent refuses a stream while this is false, the whole definition is
+    /// removed.
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
-    /// Left out until the first edit.
+    /// The edit history. Not serialized until the first edit.
     #[serde(default, skip_serializing_if = "edit::Edits::is_empty")]
     pub edits: edit::Edits,
 }
 
-/// What a definition sends, and where. An edit replaces all but `id` and `source`.
+/// The settings of a definition: which rows to send, and to which sink. An edit replaces every field except `id` and
+/// `source`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
     pub id: StreamId,
     pub source: Source,
     pub sink: Sink,
-    /// As "schema.table". Empty: all tables.
+    /// The tables to stream, each as "schema.table". An empty list means all tables.
     pub tables: Vec<String>,
     /// The masking rules, encoded as agents receive them.
     #[serde(with = "serde_bytes")]
     pub mask: Option<Vec<u8>>,
     /// The whole URL, the credentials, the signing secrets and the masking key.
     pub secrets: Sealed,
-    /// The kinds of credentials in `secrets`, such as "bearer_token". Left out while empty.
+    /// The kinds of credentials in `secrets`, such as "bearer_token". Not serialized while empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub credentials: Vec<String>,
     /// Until this time, events are also signed with the secret from before the last rotation.
-    /// Left out if there is none.
+    /// Not serialized if there is no such secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_secret_until: Option<Stamp>,
 }
 
-/// Whose rows are sent.
+/// The source of the rows: one tenant, or all tenants of a channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
     Tenant(TenantId),
@@ -120,30 +124,32 @@ pub struct Sink {
     pub region: Name,
 }
 
-/// One tenant's rows on their way to one sink.
+/// The stream of one tenant's rows to one sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stream {
     pub id: StreamId,
     pub definition: StreamId,
     pub tenant: TenantId,
-    /// When it came to its group. A group with too many streams does not run those that arrived last.
+    /// The revision at which the stream was created in, or moved to, its current group. If a group has too many
+    /// streams, the streams that arrived last do not run.
     pub arrived: Revision,
-    /// This stream is paused individually, apart from the rest of its channel's streams.
+    /// Whether this stream is paused on its own, independently of the other streams of its channel.
     pub paused: bool,
-    /// An agent has found that its tables can be streamed.
+    /// Whether an agent has confirmed that the stream's tables can be streamed.
     pub accepted: bool,
     pub generation: u64,
-    /// Why this generation began. Empty for the first.
+    /// Why this generation began. Empty for the first generation.
     pub gap: String,
     /// `None` until the sink has stored this generation's snapshot.
     pub position: Option<Position>,
     /// When `position` was committed.
     pub position_time: Stamp,
-    /// The first edit of tables or rules that the sink's rows may not reflect yet. 0 means none, and is not serialized.
+    /// The number of the oldest edit of tables or masking rules that the sink may not have caught up with. The value 0
+    /// means that the sink is up to date, and is not serialized.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub outdated_by: u64,
-    /// The last proposed edit that its agent has checked. Left out while 0.
+    /// The number of the last proposed edit that the stream's agent has checked. Not serialized while 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub checked: u64,
 }
@@ -153,7 +159,7 @@ pub struct Stream {
 #[serde(deny_unknown_fields)]
 pub struct Position {
     pub lsn: u64,
-    /// The epoch of the primary that reported it.
+    /// The epoch of the primary that reported this position.
     pub epoch: Epoch,
 }
 
@@ -172,12 +178,12 @@ impl Cdc {
         *self == Cdc::default()
     }
 
-    /// The tenant of a stream, or `None` for a channel's stream and an unknown id.
+    /// The tenant of a stream. Returns `None` if the id is unknown or identifies a channel's definition.
     pub fn tenant_of(&self, id: &StreamId) -> Option<&TenantId> {
         self.streams.get(id).map(|stream| &stream.tenant)
     }
 
-    /// The stream with this id or, for the id of a channel's definition, the streams of all of its tenants.
+    /// The stream with this id. If the id identifies a channel's definition, returns the streams of all its tenants.
     pub fn named<'a>(&'a self, id: &'a StreamId) -> impl Iterator<Item = &'a Stream> {
         let all = self.streams.values();
         all.filter(move |stream| stream.id == *id || stream.definition == *id)
@@ -218,7 +224,7 @@ impl Cdc {
 }
 
 impl Definition {
-    /// The capability that an agent needs to run its streams.
+    /// The capability that an agent needs in order to run this definition's streams.
     pub fn capability(&self) -> &'static str {
         match self.edits.is_empty() {
             true => self.spec.capability(),
@@ -242,13 +248,13 @@ impl Spec {
         rules_bytes(&self.tables, self.mask.as_deref())
     }
 
-    /// Whether both have the same tables and masking rules.
+    /// Whether both specs have the same tables and masking rules.
     fn has_rules_of(&self, other: &Spec) -> bool {
         self.tables == other.tables && self.mask == other.mask
     }
 }
 
-/// The size that [`RULES_BYTES_MAX`] limits.
+/// The size of the table names and masking rules, as counted against [`RULES_BYTES_MAX`].
 pub fn rules_bytes(tables: &[String], mask: Option<&[u8]>) -> usize {
     tables.iter().map(String::len).sum::<usize>() + mask.map_or(0, <[u8]>::len)
 }
@@ -277,7 +283,8 @@ impl Stream {
     fn new(spec: &Spec, tenant: &TenantId, arrived: Revision) -> Stream {
         let id = match spec.source {
             Source::Tenant(_) => spec.id.clone(),
-            // A tenant that comes back to a channel gets a new id, so that no generation is used twice.
+            // If a tenant leaves a channel and comes back, its new stream starts again at generation 1. Including
+            // `arrived` gives that stream a new id, so no generation is used twice under one id.
             Source::Channel(_) => id_from(&(&spec.id, tenant, arrived)),
         };
         Stream {
@@ -325,9 +332,9 @@ pub fn sinks_of<'a>(
     own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
-/// Whether a group has accepted streams or, if `accepted` is false, streams that are not yet accepted. Only accepted
-/// streams make a group switch to `wal_level = logical`, because a stream that may still be refused must not cause a
-/// restart of PostgreSQL.
+/// Whether a group has any stream whose `accepted` flag has the given value. A group switches to `wal_level = logical`
+/// only for an accepted stream. The switch needs a restart of PostgreSQL, and a stream that may still be refused must
+/// not cause a restart.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
@@ -352,7 +359,8 @@ pub(crate) fn is_channel_streamed(state: &State, channel: &Name) -> bool {
     definitions.any(|definition| definition.spec.source.channel() == Some(channel))
 }
 
-/// Gives a new tenant, or one whose channel has changed, the streams of its channel and of no other.
+/// Gives a tenant the streams of its channel, and ends the streams that it had from any other channel. Called when a
+/// tenant is created or changes its channel.
 pub(crate) fn follow_channel(state: &mut State, id: &TenantId) {
     let Some(tenant) = state.tenants.get(id).filter(|_| !state.cdc.copies.contains(id)) else {
         return;
@@ -380,7 +388,8 @@ pub(crate) fn mark_copy(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Begins a new generation, because the tenant's new database does not have the replication slot.
+/// Begins a new generation for each of the tenant's streams, because the tenant's new database does not have their
+/// replication slots.
 pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved: bool) {
     let revision = state.revision.next();
     state.cdc.edit_streams(
@@ -395,10 +404,11 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
     );
 }
 
-/// Pauses every stream after a registry restore, because an operator may have removed it after the snapshot.
+/// Pauses every stream after a registry restore, because an operator may have removed a stream after the registry's
+/// snapshot was taken.
 ///
-/// Also adds `revision_bump` to each stream's generation, so that no generation from after the snapshot is reused. That
-/// is enough, because each new generation takes at least one revision.
+/// Also adds `revision_bump` to each stream's generation, to skip the generations that were used after the snapshot.
+/// The bump is large enough for this, because starting a generation takes at least one revision.
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));

@@ -11,9 +11,9 @@ use crate::values::Name;
 /// The first major version of PostgreSQL whose standbys can copy logical replication slots.
 pub const FAILOVER_SLOTS_SINCE: u32 = 17;
 
-/// One sentence for each standby that may be promoted and is not ready, with the remedy.
+/// Returns a warning, with a remedy, for each promotable standby that is not ready to continue this stream.
 ///
-/// `synced_slots` returns the slots that a member has copied, or `None` if it does not report as a standby.
+/// `synced_slots` returns the slots that a member has copied, or `None` if the member is not reporting as a standby.
 pub fn warnings<'a>(
     group: &Group,
     stream: &Stream,
@@ -33,7 +33,7 @@ pub fn warnings<'a>(
     promotable.filter_map(warning).collect()
 }
 
-/// Refuses a switchover that would stop the streams which the primary can run.
+/// Refuses a switchover if the current primary can run the group's streams but the target cannot.
 pub fn check_switchover(state: &State, group: &Group, target: &Name) -> Result<(), Refusal> {
     let can_stream = group.primary_member().is_some_and(|primary| low_setting(group, primary).is_none());
     let member = group.standbys().find(|member| member.name == *target);
@@ -46,8 +46,8 @@ pub fn check_switchover(state: &State, group: &Group, target: &Name) -> Result<(
     }
 }
 
-/// The value that a member runs with. Agents report only the settings that are set for the group, overridden, or
-/// waiting for a restart.
+/// The value of a setting on a member's running server, if the agent reported it. Agents report a setting only if it
+/// is set for the group, is overridden, or is waiting for a restart.
 pub(crate) fn running<'a>(member: &'a Member, setting: &str) -> Option<&'a str> {
     Some(&member.facts.config.as_ref()?.settings.get(setting)?.running)
 }
@@ -62,7 +62,8 @@ fn low_setting(group: &Group, member: &Member) -> Option<String> {
         .filter_map(|name| Some((name, running(member, name)?)))
         .find(|(name, value)| is_low(name, value))?;
     let status = member.facts.config.as_ref()?.settings.get(name)?;
-    // The setting's message explains how to undo an ALTER SYSTEM.
+    // If ALTER SYSTEM overrides the setting, the agent's message explains how to undo that. The operator must do so
+    // before the restart.
     let first = match status.message.as_str() {
         "" => String::new(),
         message => format!("{message}, then "),

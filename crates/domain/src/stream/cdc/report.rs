@@ -1,4 +1,5 @@
-//! What primaries report about streams. Reports stay in the leader's memory, and only important changes are committed.
+//! Handles the reports that primaries send about their streams. Reports stay in the leader's memory, and only
+//! important changes are committed to the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::ids::{Stamp, StreamId};
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// A position that merely advances is committed this often.
+/// How often a stream's position is committed when nothing else has changed.
 const POSITION_EVERY_MS: u64 = 600_000;
 const REFUSED_MAX: usize = 32;
 const TEXT_CHARS_MAX: usize = 1_000;
@@ -35,15 +36,15 @@ pub struct Observed {
     pub error: String,
     /// Why the stream cannot continue from its position. Empty if it can.
     pub gap: String,
-    /// What it waits for, as a sentence that begins with "waiting for". Empty if it does not wait.
+    /// What blocks the stream, as a sentence that begins with "waiting for". Empty if the stream is not waiting.
     pub waiting: String,
     /// The tables that are being sent again, and why.
     pub resending: String,
-    /// The last edit whose tables the sink has stored completely.
+    /// The last edit for which the sink has stored all affected tables.
     pub applied_edit: u64,
     /// The last proposed edit that the agent has checked.
     pub checked_proposal: u64,
-    /// Why that edit cannot be streamed. Empty if it can.
+    /// Why the agent refused `checked_proposal`. Empty if the check passed.
     pub proposal_error: String,
     /// The sink has stored the stream's last event.
     pub ended: bool,
@@ -73,9 +74,9 @@ pub enum News {
     Refused(String),
     Gap(String),
     Position(Position),
-    /// The sink's rows follow this edit.
+    /// The sink has caught up with the edit that has this number.
     Applied(u64),
-    /// The agent has checked a proposed edit. `error` is empty if it passed.
+    /// The agent has checked a proposed edit. `error` is empty if the check passed.
     Checked {
         proposal: u64,
         error: String,
@@ -84,7 +85,7 @@ pub enum News {
     Ended,
 }
 
-/// An agent's text as it is stored and shown.
+/// Makes a text from an agent safe to store and show, by replacing control characters and limiting the length.
 pub fn printable(text: &str) -> String {
     let plain = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     plain.take(TEXT_CHARS_MAX).collect()
@@ -97,15 +98,16 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
     state.is_primary(group, agent).then_some(stream)
 }
 
-/// The report to commit, if any update is urgent. It also includes the positions that could wait, so that all streams
-/// of a group next become due together.
+/// Returns a report to commit if any update is urgent. The report also includes the positions that are not yet due.
+/// All streams of the group then become due at the same time, and can share the next commit.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
     let mut examined = BTreeSet::new();
     for (id, seen) in observed {
         let mut all = Vec::new();
         if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
-            // List the position before any news of edits, so that an edit counts as applied only with its position.
+            // List the position before the updates about edits. An edit must count as applied only together with the
+            // position at which the sink stored it.
             all.extend(news(state, stream, seen, now));
             let of_edits = news_of_edits(state, stream, seen, &mut examined);
             all.extend(of_edits.into_iter().map(|news| (news, true)));
@@ -121,7 +123,7 @@ pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) ->
     is_due.then(|| Report { agent: agent.clone(), updates })
 }
 
-/// The part of a report that State does not have yet, and whether it must be committed now.
+/// Returns the part of a report that is not yet in the state, and whether that part must be committed now.
 fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(News, bool)> {
     if seen.phase == Phase::Refused && !state.cdc.definitions.get(&stream.definition)?.accepted {
         return Some((News::Refused(seen.error.clone()), true));
@@ -140,7 +142,8 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
     Some((News::Position(position), is_urgent))
 }
 
-/// The updates about edits in a report. `examined` holds the definitions already tested for a fully checked proposal.
+/// Returns a report's updates about edits. Whether all agents have checked a proposal is tested only once for each
+/// definition. `examined` holds the definitions that have been tested.
 fn news_of_edits<'a>(
     state: &State,
     stream: &'a Stream,
@@ -155,7 +158,8 @@ fn news_of_edits<'a>(
         all.push(News::Applied(seen.applied_edit));
     }
     let proposal = edits.pending();
-    // A proposal can become fully checked without a report: the last tenant may have left, or its agent gone silent.
+    // A proposal can become fully checked without a new report. This happens when the last unchecked tenant leaves,
+    // or its agent stops reporting. In that case, commit an earlier check again so that the proposal takes effect.
     let mut is_complete =
         || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
     if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {

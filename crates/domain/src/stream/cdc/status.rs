@@ -14,7 +14,7 @@ use crate::values::Name;
 /// A report that is older than this is ignored.
 const REPORT_MS: u64 = 15_000;
 
-/// What a stream is doing, from best to worst.
+/// The phase of a stream. The variants are ordered from healthiest to least healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     Streaming,
@@ -31,11 +31,12 @@ pub enum Phase {
 /// Why the registry does not let a stream send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// The stream is paused. The agent keeps its slot.
+    /// The stream is paused. The agent keeps the stream's replication slot.
     Paused(String),
-    /// The tenant's database is being created or removed. The agent does not get the stream.
+    /// The tenant's database is being created or removed. The stream is left out of the agent's orders.
     NoDatabase,
-    /// The stream violates a rule. The agent does not get the stream, and so drops its slot.
+    /// The stream violates a rule. The stream is left out of the agent's orders, so the agent drops the replication
+    /// slot.
     Stopped(String),
 }
 
@@ -47,13 +48,13 @@ pub struct View<'a> {
     pub tenant: &'a Tenant,
     pub group: &'a Group,
     pub hold: Option<Hold>,
-    /// The group's primary is silent.
+    /// Whether the agent of the group's primary has stopped reporting.
     is_silent: bool,
     /// Reeve can change the server's settings and restart it.
     can_restart: bool,
 }
 
-/// What is known of a stream now.
+/// The current status of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status<'a> {
     pub phase: Phase,
@@ -63,8 +64,8 @@ pub struct Status<'a> {
 }
 
 impl Status<'_> {
-    /// The report, if it has a measured lag.
-    /// Before its snapshot is complete, a stream has a lag only while it is waiting.
+    /// The primary's report, if it contains a measured lag.
+    /// Until a stream's snapshot is complete, its lag is measured only while the stream is waiting.
     pub fn with_lag(&self) -> Option<&Observed> {
         self.observed.filter(|seen| {
             let has_begun = matches!(seen.phase, Phase::Streaming | Phase::Failing | Phase::Paused);
@@ -77,7 +78,8 @@ impl Status<'_> {
         self.phase != Phase::Paused && self.observed.is_some_and(|seen| !seen.waiting.is_empty())
     }
 
-    /// Whether a running stream omits some tables. That is the only error that an agent reports for a running stream.
+    /// Whether a running stream omits some tables. Any error in the report means this, because agents report no other
+    /// kind of error for a running stream.
     pub fn is_partial(&self) -> bool {
         matches!(self.phase, Phase::Streaming | Phase::Snapshot)
             && self.observed.is_some_and(|seen| !seen.error.is_empty())
@@ -101,7 +103,7 @@ impl Phase {
     }
 }
 
-/// The streams of one group or of all, sorted by id.
+/// The streams of the group `only`, or of all groups if that is `None`, sorted by id.
 pub fn views<'a>(state: &'a State, only: Option<&Name>) -> Vec<View<'a>> {
     let view = |stream: &'a Stream| {
         let tenant = state.tenant(&stream.tenant).ok();
@@ -157,7 +159,8 @@ fn hold(state: &State, view: &View<'_>, is_over_limit: bool) -> Option<Hold> {
     by_user.or_else(|| paused_by(state, view.tenant).map(str::to_owned)).map(Hold::Paused)
 }
 
-/// Why a tenant's streams are paused. No rows are sent while the tenant's own services may not read them.
+/// Returns the reason, if any, why all of a tenant's streams are paused. While the tenant's own services are locked
+/// out of the database, no rows are sent to a sink either.
 pub(super) fn paused_by(state: &State, tenant: &Tenant) -> Option<&'static str> {
     if tenant.status == tenant::Status::Suspended || tenant.dispute.is_some() {
         return Some("the tenant is suspended; it continues when the tenant is resumed");
@@ -181,7 +184,8 @@ pub(super) fn check_host(state: &State, sink: &Sink) -> Result<(), String> {
     state.allowed_hosts.check_all(&sink.url).map(drop)
 }
 
-/// A member whose agent could not continue the group's streams as its primary.
+/// Finds a member whose agent lacks `capability`. If that member became the primary, it could not continue the group's
+/// streams.
 pub(super) fn old_agent<'a>(group: &'a Group, capability: &str) -> Option<&'a Name> {
     let mut joined = group.members.iter().filter(|member| member.status != MemberStatus::Joining);
     let old = joined.find(|member| !member.facts.steps.contains(capability));
@@ -194,7 +198,7 @@ pub(super) fn group_is_full(group: &Name) -> String {
     )
 }
 
-/// Why a tenant's streams could not run in a group that it would move to.
+/// Returns the reason, if any, why a tenant's streams could not run if the tenant moved to `group`.
 pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<String> {
     let own = super::sinks_of(state, &tenant.id).count();
     if own == 0 {
@@ -212,13 +216,13 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<
 }
 
 impl View<'_> {
-    /// Whether the primary gets an order for it.
+    /// Whether this stream is included in the orders that are sent to the primary's agent.
     pub fn is_ordered(&self) -> bool {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
-    /// Whether the stream should be sending and is not. A paused stream is never down, so an operator can pause a
-    /// stopped stream to show that the stop is intended.
+    /// Whether the stream is not sending although it should be. A paused stream never counts as down. So an operator
+    /// can pause a stopped stream to show that the stop is intended.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
         (status.phase > Phase::Paused || status.is_waiting())
             && !self.stream.paused

@@ -1,8 +1,8 @@
 //! Decides which event a webhook gets next, and when.
 //!
-//! Events go out one at a time, in the log's order. Each has a subject, such as its tenant. An event that fails is
-//! retried with backoff. It blocks the later events of its subject, but not those of other subjects. If the endpoint is
-//! down, all deliveries pause.
+//! Events are sent one at a time, in the log's order. Each event has a subject, such as its tenant. A failed event is
+//! retried with backoff. Until it is delivered, it blocks later events with the same subject, but no other events. If
+//! the endpoint is down, all deliveries pause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,24 +17,25 @@ use crate::machine::operation::clip;
 const OUTAGE_PAUSE_MAX_MS: u64 = 60_000;
 /// The longest backoff for a subject whose event is rejected. It also caps an endpoint's `Retry-After`.
 const REJECTED_PAUSE_MAX_MS: u64 = 300_000;
-/// Limits the rate of requests to an endpoint that rejects everything.
+/// The pause after each rejection. It limits the rate of requests to an endpoint that rejects everything.
 const AFTER_REJECTION_MS: u64 = 50;
 
 /// A webhook's delivery progress. A new leader continues from the copy in State.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
-    /// Every event up to this position is delivered or not wanted, except those of blocked subjects.
+    /// Every event up to this position has been delivered, or was skipped because the webhook does not want it. The
+    /// events of blocked subjects are the exception.
     pub scanned: u64,
     /// For each blocked subject, the position after which its undelivered events begin.
     pub blocked: BTreeMap<String, u64>,
     pub delivered: u64,
-    /// Approximately how many events were dropped from the log undelivered. A replay resets it.
+    /// Approximately how many events were dropped from the log before they were delivered. A replay resets this count.
     pub missed: u64,
     pub failing: Option<Failing>,
 }
 
-/// Since when deliveries fail, and the last error.
+/// The time at which deliveries began to fail, and the last error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failing {
@@ -46,7 +47,7 @@ pub struct Failing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Delivered,
-    /// The endpoint did not accept this event, and may accept others.
+    /// The endpoint rejected this event, but may accept other events.
     Rejected(String),
     /// The endpoint is down or overloaded.
     Unavailable {
@@ -56,14 +57,14 @@ pub enum Outcome {
 }
 
 impl Progress {
-    /// Goes back to just after this position.
+    /// Rewinds the progress, so that the events after this position are sent again.
     pub fn rewind(&mut self, after: u64) {
         self.scanned = self.scanned.min(after);
         self.blocked.retain(|_, from| *from < after);
         self.missed = 0;
     }
 
-    /// How many retained events are undelivered, of those that `wants` accepts.
+    /// Counts the undelivered events in the log for which `wants` returns true.
     pub fn pending(&self, log: &EventLog, wants: impl Fn(&Event) -> bool) -> usize {
         let from = self.blocked.values().copied().fold(self.scanned, u64::min);
         let settled = |event: &Event| self.blocked.get(event.subject()).copied().unwrap_or(self.scanned);
@@ -80,7 +81,8 @@ pub struct Delivery {
     retries: BTreeMap<String, (u32, Stamp)>,
     outages: u32,
     paused_until: Stamp,
-    /// After a failure new events come first, so that failing subjects cannot starve the others.
+    /// Whether the last request failed. If so, a new event is sent before any retry, so that failing subjects cannot
+    /// starve other subjects.
     has_just_failed: bool,
 }
 
@@ -111,7 +113,7 @@ impl Delivery {
         next
     }
 
-    /// Records the result of sending what [`Delivery::next`] returned.
+    /// Records the result of sending the event that [`Delivery::next`] returned.
     pub fn record(&mut self, log: &EventLog, position: u64, event: &Event, outcome: Outcome, now: Stamp) {
         let subject = event.subject();
         self.progress.scanned = self.progress.scanned.max(position);
@@ -131,8 +133,8 @@ impl Delivery {
             }
             Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
-                // If this is the first failure of an outage, this event may be its cause. So it also counts as a
-                // rejection, and other subjects are tried first.
+                // If this is the first failure of an outage, the event itself may have caused the outage. So count
+                // the failure as a rejection too, which makes other subjects go first.
                 let retry = match self.outages {
                     0 => (rejections + 1, due),
                     _ => (rejections, now),
@@ -147,7 +149,7 @@ impl Delivery {
         self.fail(&error, now);
     }
 
-    /// Records that nothing may be sent now. The events wait.
+    /// Records an error that prevents all deliveries for now. The events stay pending.
     pub fn hold(&mut self, log: &EventLog, error: &str, now: Stamp) {
         self.count_missed(log);
         self.fail(error, now);
@@ -165,8 +167,9 @@ impl Delivery {
         self.progress.failing = Some(Failing { since, error });
     }
 
-    /// Counts the events that were dropped from the log undelivered. They can no longer be read, so the count is
-    /// approximate: unwanted events are included, and a blocked subject counts once.
+    /// Counts the events that were dropped from the log before they were delivered. The count is approximate, because
+    /// those events can no longer be read. It includes events that the webhook did not want, and it counts only one
+    /// event for each blocked subject.
     fn count_missed(&mut self, log: &EventLog) {
         let (dropped, progress) = (log.dropped(), &mut self.progress);
         progress.missed += dropped.saturating_sub(progress.scanned);
@@ -190,7 +193,7 @@ impl Delivery {
         None
     }
 
-    /// The event of the blocked subject that has been due the longest.
+    /// Picks the blocked subject whose retry is the most overdue, and returns its next event.
     fn next_retry(
         &mut self,
         log: &EventLog,
@@ -209,7 +212,8 @@ impl Delivery {
         }
     }
 
-    /// Blocks a subject at its first scanned event after a position, or releases it if there is none.
+    /// Looks for the subject's first wanted event after `after`, among the events that were already scanned. If there
+    /// is such an event, blocks the subject at that event and returns it. Otherwise unblocks the subject.
     fn block_at_next(
         &mut self,
         log: &EventLog,
@@ -230,7 +234,7 @@ impl Delivery {
     }
 }
 
-/// One second, doubled with each earlier failure.
+/// The backoff starts at one second and doubles with each failure, up to `max_ms`.
 fn backoff_ms(failures: u32, max_ms: u64) -> u64 {
     (1_000u64 << failures.min(16)).min(max_ms)
 }

@@ -1,4 +1,4 @@
-//! Finds a change's lifecycle events by comparing State before and after it, so that no command has to emit them.
+//! Detects lifecycle events by comparing the state before and after each change, so that no command has to emit events.
 
 use imbl::ordmap::DiffItem;
 
@@ -14,7 +14,7 @@ use crate::values::Name;
 
 type Found = Vec<(EventType, Data)>;
 
-/// Appends the events of the change that is about to get the next revision.
+/// Appends the events of one change to the event log. Called before the state's revision is incremented.
 pub(crate) fn record(before: &State, state: &mut State, at: Stamp) {
     if state.webhooks.is_empty() {
         return;
@@ -113,8 +113,8 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
         (tenant::Status::Suspended, tenant::Status::Active) => found.push((EventType::TenantResumed, data())),
         _ => {}
     }
-    // Only a move is reported here. A recovery also changes the group, but does so at its start and may still be
-    // undone, so `of_operation` reports it when it is done.
+    // Only a move is reported here. A recovery also changes the tenant's group, but at its start, when it may still
+    // be undone. So `of_operation` reports a recovery once the recovery has finished.
     if old.placement.group != new.placement.group && is_held_by(before, old, Kind::Move) && new.has_database()
     {
         let moved = Data {
@@ -126,7 +126,7 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
     }
 }
 
-/// The event for an operation whose status has changed.
+/// Adds the events for an operation whose status has changed.
 fn of_operation(
     found: &mut Found,
     state: &State,
@@ -181,8 +181,8 @@ fn of_operation(
     }
 }
 
-/// The event for an approval. These events came with release 0.3, so an older approval, which has no summary, gets
-/// none.
+/// The event for an approval. Approval events need release 0.3. An approval from an older release is recognized by its
+/// empty summary, and produces no event.
 fn of_approval(state: &State, approval: &Approval) -> Option<(EventType, Data)> {
     use approval::Status::*;
     let request = Some(&approval.request).filter(|request| !request.summary.is_empty())?;
@@ -210,8 +210,8 @@ fn is_fully_erased(state: &State, operation: &Operation) -> bool {
     erasure.is_some_and(|known| known.is_complete())
 }
 
-/// Whether a backup has just failed, including one taken by a deletion or a move.
-/// It does not wait for the undo, which may be slow.
+/// Whether a backup has just failed. This includes the backup step of a deletion or a move.
+/// The failure is reported as soon as the undo begins, because the undo may be slow.
 fn is_failed_backup(old: &Operation, new: &Operation) -> bool {
     let was_due = match new.kind {
         Kind::Backup => matches!(old.status, Status::Queued | Status::Running),
@@ -222,7 +222,7 @@ fn is_failed_backup(old: &Operation, new: &Operation) -> bool {
     was_due && !was_stopped && matches!(new.status, Status::Undoing | Status::Undone | Status::Stuck)
 }
 
-/// The event of a promotion that has just completed. A primary that was elected again has none.
+/// The event for a promotion that has just completed. There is no event if the same primary was elected again.
 fn of_group(state: &State, group: &Name, old: &Replication, new: &Replication) -> Option<(EventType, Data)> {
     let promotion = new.history.last()?;
     let is_known = old.history.last().is_some_and(|last| last.epoch == promotion.epoch);

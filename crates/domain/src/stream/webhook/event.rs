@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ApprovalId, OperationId, Revision, Stamp, TenantId};
 use crate::values::{Name, Slug};
 
-/// The most events that the log keeps.
+/// The maximum number of events that the log keeps.
 pub const EVENTS_MAX: usize = 10_000;
 
-/// What happened.
+/// The type of a lifecycle event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventType {
     TenantCreated,
@@ -52,7 +52,7 @@ impl EventType {
         matches!(self, EventType::ApprovalRequested | EventType::ApprovalDecided)
     }
 
-    /// Its CloudEvents type, without `reeve.` in front.
+    /// The event's CloudEvents type, without the `reeve.` prefix.
     pub fn as_str(self) -> &'static str {
         match self {
             EventType::TenantCreated => "tenant.created",
@@ -90,7 +90,8 @@ pub struct Event {
     pub data: Data,
 }
 
-/// An event's `data`, which is public API. It has only names and numbers: no setting's value, and no error's text.
+/// An event's `data`, which is public API. It contains only names and numbers, and never the value of a setting or the
+/// text of an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Data {
@@ -106,7 +107,7 @@ pub struct Data {
     pub operation_id: Option<OperationId>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
-    /// The id that an undeleted tenant had before.
+    /// For a tenant that was restored after its deletion, the id that it had before the deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_tenant_id: Option<TenantId>,
     /// The names of the attributes that changed.
@@ -146,7 +147,7 @@ impl Event {
     }
 }
 
-/// The newest events, by their positions, which count from 1 without gaps.
+/// The newest events, keyed by position. Positions start at 1 and have no gaps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct EventLog(OrdMap<u64, Arc<Event>>);
@@ -164,7 +165,7 @@ impl EventLog {
         self.0.get_max().map_or(0, |(position, _)| *position)
     }
 
-    /// The position of the newest event that has left the log.
+    /// The position of the last event that was dropped from the log.
     pub fn dropped(&self) -> u64 {
         self.0.get_min().map_or(0, |(position, _)| position - 1)
     }
@@ -175,7 +176,7 @@ impl EventLog {
         rest.map(|(position, event)| (*position, event))
     }
 
-    /// The position just before the first event at or after this time.
+    /// Finds the first event that happened at or after `since`, and returns the position just before that event.
     pub fn position_before(&self, since: Stamp) -> u64 {
         let first = self.after(0).find(|(_, event)| event.at >= since);
         first.map_or(self.last(), |(position, _)| position - 1)

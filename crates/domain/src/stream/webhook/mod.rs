@@ -1,9 +1,10 @@
-//! Webhooks: subscriptions to lifecycle events, and the commands that manage them and the allowed hosts.
+//! Webhooks, which are subscriptions to lifecycle events. This module has the commands that manage webhooks, and the
+//! command that changes the allowed hosts.
 //!
 //! ```text
 //! apply ──► detect (State before and after) ──► EventLog ──► Delivery (the leader, in memory) ──► Progress
 //! ```
-//! An event is committed with the change that it describes, so none is lost between leaders.
+//! An event is committed together with the change that it describes, so no event is lost when the leader changes.
 //! The log is kept only while a webhook exists.
 
 pub mod delivery;
@@ -30,9 +31,9 @@ use delivery::Progress;
 use event::{EventLog, EventType};
 pub use update::{Rotation, Update};
 
-/// The most webhooks.
+/// The maximum number of webhooks.
 pub const WEBHOOKS_MAX: usize = 32;
-/// How long a webhook fails before its alert is raised.
+/// How long a webhook must keep failing before its alert is raised.
 pub const ALERT_AFTER_MS: u64 = 300_000;
 /// The prefix of this module's resource names in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
@@ -43,7 +44,7 @@ pub(crate) const RESOURCE_PREFIX: &str = "webhooks/";
 pub struct Webhooks {
     pub hooks: OrdMap<Name, Webhook>,
     pub log: EventLog,
-    /// For each tenant that is being migrated, the version that it had before.
+    /// For each tenant that is being migrated, its schema version before the migration.
     migrating: OrdMap<TenantId, u32>,
 }
 
@@ -55,36 +56,37 @@ pub struct Webhook {
     /// The webhook gets only the events that this principal may see.
     pub creator: String,
     pub created: Stamp,
-    /// The revision of its creation, which distinguishes it from an earlier webhook of the same name.
+    /// The revision at which the webhook was created. This distinguishes it from an earlier webhook of the same name.
     pub revision: Revision,
-    /// How many times it was replayed. `replay_after` is the position after which the last replay began.
+    /// How many replays were requested. The last replay began with the event after position `replay_after`.
     pub replays: u64,
     pub replay_after: u64,
-    /// As the leader last committed it.
+    /// The delivery progress that the leader last committed.
     pub progress: Progress,
-    /// The last rotation of its secret.
+    /// The last rotation of the webhook's signing secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// When `creator` took it over, or last changed its URL.
+    /// When `creator` took over the webhook, or last changed the webhook's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_over: Option<Stamp>,
 }
 
-/// What a webhook's creator chose.
+/// The settings of a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
     pub name: Name,
     /// The URL's scheme, host and port.
     pub origin: String,
-    /// Encrypted, because its path may hold a key.
+    /// The full URL. It is encrypted because its path may contain a secret.
     pub url: Sealed,
     pub secret: Sealed,
-    /// The CAs to trust. Empty: the public CAs and the host's.
+    /// The CAs to trust. If this is empty, the public CAs and the CAs installed on the host are trusted.
     pub ca_pem: String,
-    /// The event types to send. Empty: all, including those of later releases.
+    /// The event types to send. An empty set means all types, including types that later releases add.
     pub types: BTreeSet<EventType>,
-    /// The creator's address, groups and kind of sign-in at the time, for policies.
+    /// The creator's address when the webhook was created or taken over. Policies are evaluated against this address,
+    /// and against `groups` and `single_sign_on`, which were recorded at the same time.
     pub source: String,
     pub groups: Vec<String>,
     pub single_sign_on: bool,
@@ -99,14 +101,14 @@ pub struct Spec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
-    /// The rules are normalised.
+    /// Adds and removes allowed hosts. The rules must already be normalised.
     ChangeAllowedHosts {
         add: Vec<String>,
         remove: Vec<String>,
     },
     Create(Box<Spec>),
     Remove(Name),
-    /// Only writes an audit record: a test event is about to be sent.
+    /// Records in the audit log that a test event is about to be sent. It changes nothing else.
     Test(Name),
     /// Resends the retained events that happened at or after `since`.
     Replay {
@@ -123,7 +125,8 @@ pub enum Order {
 #[serde(deny_unknown_fields)]
 pub struct Report {
     pub name: Name,
-    /// As in [`Webhook`]. A report from before a replay or a removal is ignored.
+    /// This field and `replays` must match the stored [`Webhook`]. If they differ, the webhook was replayed or removed
+    /// after the report was made, and the report is ignored.
     pub revision: Revision,
     pub replays: u64,
     pub progress: Progress,
@@ -150,13 +153,14 @@ impl Webhook {
         self.spec.types.is_empty() || self.spec.types.contains(&event_type)
     }
 
-    /// The webhook's creator, unless their access has ended. A webhook must stop once a stolen credential is revoked.
+    /// Returns the webhook's creator, or an error if the creator's access has expired or been revoked. This ensures
+    /// that a webhook created with a stolen credential stops when that credential is revoked.
     pub fn principal<'a>(&self, state: &'a State, now: Stamp) -> Result<&'a Principal, String> {
         let is_token = state.identities.tokens.contains_key(&self.creator);
         let has_expired = is_token && token::active(state, &self.creator, now).is_none();
         let known = state.principals.get(&self.creator);
-        // Ignore a principal that only has the creator's name: a name can be reused after a revocation or by a new
-        // token.
+        // A name can be reused after a revocation, or by a new token. So ignore a principal that has the creator's
+        // name but got it after the webhook was created or taken over.
         let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
         let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
         let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);
@@ -291,7 +295,7 @@ fn owned<'a>(state: &'a State, actor: &str, name: &Name) -> Result<&'a Webhook, 
     }
 }
 
-/// The detail of the alert of each webhook that has missed events, or has been failing for a while.
+/// Returns an alert text for each webhook that has missed events or has been failing for a while.
 pub fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, String> {
     let detail = |progress: &Progress| match &progress.failing {
         _ if progress.missed > 0 => {

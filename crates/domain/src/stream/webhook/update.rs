@@ -1,4 +1,4 @@
-//! Edits a webhook in place. Its position in the event log stays.
+//! Edits a webhook in place. The webhook keeps its position in the event log.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::values::Name;
 
-/// The fields that are set replace those of the [`Spec`].
+/// An edit of a webhook. Each field that is set replaces the matching field of the [`Spec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -26,9 +26,9 @@ pub struct Update {
     pub client_certificate: Option<Sealed>,
     pub bearer_token: Option<Sealed>,
     pub secret: Option<Sealed>,
-    /// For how long the secret that `secret` replaces still signs.
+    /// How long events are still signed with the old secret too, after `secret` has replaced it.
     pub overlap_ms: u64,
-    /// The actor becomes the creator.
+    /// Makes the actor the webhook's creator.
     pub take_over: bool,
     /// The actor's address. Like `groups` and `single_sign_on`, it is stored only with a new URL or with `take_over`.
     pub source: String,
@@ -40,30 +40,32 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rotation {
-    /// The revision of the request that rotated the secret. Only a retry of that request is shown the new secret.
+    /// The revision of the request that rotated the secret. The new secret is returned again only if that same request
+    /// is retried.
     pub revision: Revision,
     pub former_secret: Sealed,
     pub overlap_end: Stamp,
 }
 
 impl Webhook {
-    /// The rotation whose former secret still signs.
+    /// The last rotation, if events are still signed with its former secret.
     pub fn overlap(&self, now: Stamp) -> Option<&Rotation> {
         self.rotation.as_ref().filter(|last| now < last.overlap_end)
     }
 }
 
 impl Update {
-    /// Whether it changes which events are sent, or where to, as adding a webhook does.
+    /// Whether the update changes which events are sent or where they go. Such an update has the same effect as adding
+    /// a webhook.
     pub fn changes_subscription(&self) -> bool {
         self.url.is_some() || self.types.is_some() || self.take_over
     }
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // Changing the URL of another principal's webhook needs an explicit take-over. If the creator stayed the same,
-        // an admin could redirect events that only the creator may see. If the take-over were implicit, the webhook
-        // could start sending more events than intended.
+        // Changing the URL of another principal's webhook needs an explicit take-over. If the creator stayed the
+        // same, an admin could redirect events that only the creator may see. The take-over is not automatic, because
+        // the webhook then sends every event that the actor may see, which may be more than the actor intended.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",
@@ -124,7 +126,7 @@ impl Update {
         Ok(())
     }
 
-    /// What it changes, for the audit record. Empty if nothing.
+    /// Lists the changes for the audit record. The result is empty if the update changes nothing.
     pub fn summary(&self) -> String {
         let url = self.url.as_ref().map(|(origin, _)| format!("URL on {origin}"));
         let parts = [

@@ -1,7 +1,8 @@
-//! Tracks which client processes hold a tenant's password. A rotation waits only for these.
+//! Tracks which client processes hold a tenant's password. A rotation waits only for these processes.
 //!
-//! A process that received a version of the password holds that version until the process acknowledges releasing it, or
-//! until the version's login is retired. An acknowledgement counts only for versions that the process has received.
+//! A process becomes a holder of a password version when it receives that version. It remains a holder until it
+//! acknowledges that it has stopped using the version, or until the version's login is retired. An acknowledgement
+//! counts only for versions that the process has received.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,14 +11,15 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::credential::Slot;
 
-/// The most holders that are kept for one tenant. Beyond this limit, the holder with the oldest read is forgotten. A
-/// principal at [`HOLDERS_PER_PRINCIPAL_MAX`] loses one of its own holders instead, so that it cannot push out others.
+/// The maximum number of holders that are kept for one tenant. At this limit, a new holder evicts the holder that read
+/// the password least recently. If the new holder's principal has reached [`HOLDERS_PER_PRINCIPAL_MAX`], one of that
+/// principal's own holders is evicted instead. So one principal cannot evict all other principals' holders.
 pub const HOLDERS_MAX: usize = 1_024;
 pub const HOLDERS_PER_PRINCIPAL_MAX: usize = 256;
-/// The longest name of a process.
+/// The maximum length of a process's name.
 pub const INSTANCE_BYTES_MAX: usize = 64;
 
-/// One process, and the credential versions with which it may have connections.
+/// One process, and the range of credential versions that its connections may be using.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CredentialHolder {
@@ -26,13 +28,13 @@ pub struct CredentialHolder {
     pub instance: String,
     pub oldest: u64,
     pub newest: u64,
-    /// When it last read the credential.
+    /// When the process last read the credential.
     pub read: Stamp,
 }
 
 impl std::fmt::Display for CredentialHolder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without `spiffe://CLUSTER/`.
+        // Strip the `spiffe://CLUSTER/` prefix.
         let principal = self.principal.splitn(4, '/').last().unwrap_or_default();
         match self.instance.as_str() {
             "" => write!(f, "{principal}"),
@@ -56,6 +58,7 @@ pub fn read(state: &mut State, at: Stamp, actor: &str, order: &CredentialRead) -
     check_instance(&order.instance)?;
     let credential = &state.tenant(&order.tenant)?.credential;
     if (order.slot, order.version) != (credential.active, credential.version) {
+        // The version that the caller is about to receive is not the current version.
         return Err(Refusal::Fenced(format!(
             "credential version {} in slot {} is asked for; {} in slot {} is in force",
             order.version,
@@ -99,11 +102,11 @@ pub struct Acknowledge {
     pub instance: String,
 }
 
-/// Records an acknowledgement. A repeated one, or one from a process that holds nothing, changes nothing.
+/// Records an acknowledgement. It has no effect if it is a repeat, or if the process is not a known holder.
 pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Result<Change, Refusal> {
     check_instance(&order.instance)?;
     let current = state.tenant(&order.tenant)?.credential.version;
-    // A process that has released everything sends the current version plus one.
+    // Allow the current version plus one. A process sends that value when it has stopped using every version.
     if order.version > current + 1 {
         return Err(Refusal::field(
             "version",
@@ -122,7 +125,7 @@ pub fn acknowledge(state: &mut State, actor: &str, order: &Acknowledge) -> Resul
     Ok(Change::tenant(&order.tenant))
 }
 
-/// The holders that may still have connections with a version before this one. Revoked principals are excluded.
+/// The holders that may still be connected with a password older than `version`. Revoked principals are excluded.
 pub fn behind<'a>(
     state: &'a State,
     tenant: &TenantId,
@@ -136,7 +139,7 @@ pub fn behind<'a>(
     holders.filter(move |h| h.oldest < version).filter(has_rights)
 }
 
-/// Whether every known holder has released all versions before this one.
+/// Whether every known holder has stopped using all passwords older than `version`.
 pub fn settled(state: &State, tenant: &TenantId, version: u64) -> bool {
     behind(state, tenant, version).next().is_none()
 }
@@ -146,7 +149,7 @@ pub(crate) fn may_be_unknown(state: &State, published: Stamp) -> bool {
     state.cluster.holders_since.is_some_and(|since| published <= since)
 }
 
-/// Forgets who holds versions before this one, which no longer work.
+/// Stops tracking the holders of passwords older than `version`, because those passwords no longer work.
 pub(crate) fn forget_older(state: &mut State, tenant: &TenantId, version: u64) {
     let mut holders = state.holders.get(tenant).cloned().unwrap_or_default();
     for holding in &mut holders {

@@ -1,7 +1,8 @@
-//! A tenant's credentials: two alternating logins, one of them active, and the clients that hold it.
+//! A tenant's credentials. Each tenant has two logins, and each rotation switches the active login from one to the
+//! other. This module also tracks which clients hold the password.
 //!
 //! ```text
-//! rotation: prepare_login (the other one) ─► publish_credential ─► drain_clients ─► retire_login (the former one)
+//! rotation: prepare_login (inactive login) ─► publish_credential ─► drain_clients ─► retire_login (former login)
 //! holders:  a read ─► [oldest ..= newest] ─► acknowledged (nothing older is held) ─► nothing held: forgotten
 //! ```
 
@@ -21,7 +22,7 @@ pub use rotate::{GRACE_MS, Rotate, is_drained, is_leaked, rotate};
 use crate::ids::Stamp;
 use crate::secret::Sealed;
 
-/// Two alternating logins; one is in use.
+/// The passwords of a tenant's two logins. `active` selects the login that is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Credential {
@@ -86,6 +87,7 @@ impl Slot {
 pub struct NextCredential {
     pub version: u64,
     pub slot: Slot,
-    /// The password, encrypted before it is sent to PostgreSQL, and bound to its tenant, slot and version.
+    /// The new password. It is stored here, encrypted, before it is set in PostgreSQL. The encryption binds it to its
+    /// tenant, slot and version.
     pub sealed: Sealed,
 }

@@ -14,7 +14,7 @@ use crate::schema::migration::{clip, versions};
 const REFUSED: &str = "NOT_POSSIBLE_ANY_MORE";
 const DETAIL_BYTES_MAX: usize = 1_000;
 
-/// The controller's order. It changes nothing if it is no longer due.
+/// The controller's order to advance a rollout. The order has no effect if it is out of date when it is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Advance {
@@ -86,7 +86,7 @@ fn start_migration(
     let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
-    // As a background operation, it waits for a running backup and for operations that people requested.
+    // The migration has background priority, so it waits for a running backup and for operations that users requested.
     let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
     let mut started = state.clone();
     match migrate::start(&mut started, at, &rollout.actor, operation, id.clone(), migrate, scheduling) {

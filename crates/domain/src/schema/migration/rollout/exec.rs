@@ -11,17 +11,17 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::schema::{File, code_migrations};
 
-/// The code of a migration whose command was never run, because the caller did not connect.
+/// The reason code of a migration that failed because the caller did not connect, so its command never ran.
 pub const NO_RUNNER: &str = "NO_RUNNER";
 /// How many commands may run at once on the caller's machine.
 pub const JOBS: RangeInclusive<u32> = 1..=64;
 
-/// An order to take a channel's tenants to the version that `start` names, which is new or the newest.
+/// An order to migrate a channel's tenants to `start.version`. That must be a new version or the channel's newest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exec {
     pub start: Start,
-    /// The template's dump, which a new version needs.
+    /// The dump of the template database. It is required if the version is new.
     pub template: Option<File>,
     pub jobs: u32,
     /// When resuming a rollout, skip the tenants that failed.
@@ -47,7 +47,8 @@ pub(in crate::schema::migration) fn exec(
         Some(open) => resume(state, at, actor, &open, &start, skip_failed)?,
         None => {
             let id = start.id.clone();
-            // Leave the version empty, which means the newest: a name such as `v2` could be read as a number.
+            // An empty version means the newest version. Do not pass the name, because a name such as `v2` could be
+            // read as a position in the channel.
             let version = String::new();
             super::start(state, at, actor, Start { version, ..start })?;
             super::find(state, id.as_str())?.clone()
@@ -58,7 +59,8 @@ pub(in crate::schema::migration) fn exec(
     Ok((rollout.store(state), id))
 }
 
-/// Refuses to reuse an aborted version, whose template may hold a migration that the caller's code no longer has.
+/// Refuses to reuse a version whose rollout was aborted. That version's template may contain a migration that has
+/// since been removed from the caller's code.
 fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
     let is_aborted = |latest: &Rollout| {
         latest.status == Status::Aborted && code_migrations::base(state, &start.channel) != Some(latest.to)
@@ -73,7 +75,7 @@ fn check_not_withdrawn(state: &State, start: &Start) -> Result<(), Refusal> {
     Err(Refusal::field("version", why))
 }
 
-/// Resumes the open rollout with the caller as its actor. Its tenants, waves and soak time stay the same.
+/// Resumes the open rollout and makes the caller its actor. The rollout keeps its tenants, waves and soak time.
 fn resume(
     state: &mut State,
     at: Stamp,
@@ -96,14 +98,14 @@ fn resume(
 }
 
 impl Rollout {
-    /// Whether it has ended with failed tenants, and has migrated none.
+    /// Whether the rollout has ended with at least one failed tenant and no migrated tenant.
     pub(super) fn has_only_failures(&self) -> bool {
         let waves = || self.totals.iter().flat_map(|totals| &totals.waves);
         waves().any(|wave| wave.failed > 0) && waves().all(|wave| wave.done == 0)
     }
 
-    /// Handles a caller that has disconnected.
-    /// No tenant has failed, but none can be migrated until the command is run again.
+    /// Pauses the rollout because its caller has disconnected.
+    /// This does not count as a tenant's failure, but no tenant can be migrated until the command is run again.
     pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
         if self.status == Status::Running && operation.actor == self.actor {
             self.status = Status::Halted;

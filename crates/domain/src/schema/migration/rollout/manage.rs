@@ -13,7 +13,7 @@ use crate::values::Name;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manage {
-    /// An id, or a channel's name.
+    /// A rollout's id, or a channel's name to select that channel's latest rollout.
     pub rollout: String,
     pub action: Action,
 }
@@ -36,7 +36,7 @@ impl Action {
         }
     }
 
-    /// Its action in the audit log and in policies.
+    /// The name of this action in the audit log and in policies.
     pub(in crate::schema::migration) fn audit_name(self) -> &'static str {
         match self {
             Action::Pause => "rollout.pause",
@@ -121,14 +121,15 @@ fn roll_back(state: &State, at: Stamp, rollout: &mut Rollout) -> Result<(), Refu
     Ok(())
 }
 
-/// Sets the rollout running, and ends its soak time.
+/// Marks the rollout as running, and skips any remaining soak time.
 fn run(rollout: &mut Rollout, at: Stamp) {
     rollout.status = Status::Running;
     rollout.detail.clear();
     (rollout.progressed, rollout.wave_opens) = (at, at);
 }
 
-/// Lowers an open rollout's target if a push has replaced the channel's last versions and left fewer of them.
+/// Called after a push has replaced the channel's last versions. If the target version of the open rollout no longer
+/// exists, lowers the target to the newest version.
 pub(crate) fn channel_replaced(state: &mut State, channel: &Name) {
     let newest = versions::newest(state, channel);
     if let Some(mut rollout) = super::open(state, channel).filter(|open| open.to > newest).cloned() {
@@ -137,7 +138,8 @@ pub(crate) fn channel_replaced(state: &mut State, channel: &Name) {
     }
 }
 
-/// Pauses running rollouts after a registry restore, since they may have been aborted after the backup.
+/// Pauses running rollouts after a registry restore, because an operator may have aborted them after the backup was
+/// taken.
 pub(crate) fn pause_restored(state: &mut State) {
     let running = super::all(state).filter(|rollout| rollout.status == Status::Running);
     for mut rollout in running.cloned().collect::<Vec<_>>() {

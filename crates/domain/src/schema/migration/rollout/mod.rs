@@ -1,4 +1,4 @@
-//! Rollouts, which migrate a channel's tenants in waves and pause when too many fail.
+//! Rollouts, which migrate a channel's tenants in waves and pause when too many migrations fail.
 //!
 //! ```text
 //! running ◄─► paused ─► aborted        any of them ─(rollback)─► running ◄─► paused
@@ -50,34 +50,36 @@ pub struct Rollout {
     pub channel: Name,
     pub status: Status,
     pub is_rolling_back: bool,
-    /// The version that most of the selected tenants had, including those that were up to date.
+    /// The most common version among the selected tenants when the rollout started. Tenants that were already up to
+    /// date count too.
     pub from: u32,
     pub to: u32,
     pub selection: Selection,
     /// The waves' names. Tenants that are added later join the last wave.
     pub waves: Vec<String>,
     pub has_canary: bool,
-    /// Index into `waves`.
+    /// The current wave, as an index into `waves`.
     pub wave: u32,
     pub per_instance: u32,
     pub max_failures: u32,
     pub soak_ms: u64,
     pub locks: LockLimits,
-    /// Emptied when the channel's next rollout starts.
+    /// The tenants that the rollout has to migrate. The map is emptied when the channel's next rollout starts.
     pub members: OrdMap<TenantId, Member>,
     pub failures: OrdMap<TenantId, Failure>,
-    /// Who or what paused it.
+    /// Why the rollout was paused or aborted, or by whom.
     pub detail: String,
-    /// When it last started or finished a migration. While it pauses between two waves, this is the end of that pause.
+    /// When the rollout last started or finished a migration. During the soak time between two waves, this is the time
+    /// at which the soak ends.
     pub progressed: Stamp,
-    /// The current wave starts no migration before this.
+    /// The earliest time at which the current wave may start a migration.
     pub wave_opens: Stamp,
-    /// Set when it has ended.
+    /// The final tenant counts. `None` while the rollout is open.
     pub totals: Option<Totals>,
     pub actor: String,
     pub created: Stamp,
     pub ended: Option<Stamp>,
-    /// The revision at which it started, which orders the rollouts.
+    /// The revision at which the rollout started. Rollouts are ordered by this field.
     pub started: Revision,
     /// How many commands run at once, across all instances. Set only if the actor's own command migrates the tenants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,7 +102,7 @@ pub enum Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
-    /// The tenant must be in one of these regions. Empty: any region.
+    /// The tenant must be in one of these regions. An empty list matches any region.
     pub regions: Vec<Name>,
     /// The tenant must have all of these labels.
     pub labels: BTreeMap<String, String>,
@@ -111,7 +113,7 @@ pub struct Selection {
 #[serde(deny_unknown_fields)]
 pub struct Member {
     pub wave: u32,
-    /// The version that a rollback returns it to.
+    /// The version to which a rollback returns the tenant.
     pub from: u32,
 }
 
@@ -119,11 +121,11 @@ pub struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Failure {
-    /// Unset if the migration was refused.
+    /// The operation that failed. `None` if the migration was refused before it started.
     pub operation: Option<OperationId>,
     pub code: String,
     pub detail: String,
-    /// An operator chose to go on without it, so it does not count against the budget.
+    /// Whether an operator chose to skip this tenant. A skipped tenant does not count against the failure budget.
     pub is_skipped: bool,
 }
 
@@ -132,12 +134,12 @@ impl Rollout {
         self.ended.is_none()
     }
 
-    /// The version that it takes the channel to.
+    /// The rollout's target version for the channel as a whole.
     pub fn version(&self) -> u32 {
         if self.is_rolling_back { self.from } else { self.to }
     }
 
-    /// The version that it takes one tenant to.
+    /// The rollout's target version for one tenant.
     pub fn goal(&self, tenant: &TenantId) -> u32 {
         match self.members.get(tenant).filter(|_| self.is_rolling_back) {
             Some(member) => member.from,
@@ -171,7 +173,7 @@ impl Rollout {
         change
     }
 
-    /// Makes its version the one that the channel's tenants should have from now on.
+    /// Makes the rollout's target the channel's current version, which its tenants should have from now on.
     fn set_current(&self, state: &mut State) {
         let is_decisive = match crate::schema::code_migrations::is_exec(state, &self.channel) {
             true => !self.has_only_failures(),
@@ -220,7 +222,7 @@ pub fn open<'a>(state: &'a State, channel: &Name) -> Option<&'a Rollout> {
     all(state).find(|rollout| rollout.is_open() && rollout.channel == *channel)
 }
 
-/// Refuses while the channel has an open rollout.
+/// Fails if the channel has an open rollout.
 pub(super) fn check_none_open(state: &State, channel: &Name) -> Result<(), Refusal> {
     let Some(open) = open(state, channel) else {
         return Ok(());
@@ -231,7 +233,7 @@ pub(super) fn check_none_open(state: &State, channel: &Name) -> Result<(), Refus
     )))
 }
 
-/// Every rollout that is kept, in no order.
+/// All stored rollouts, in no particular order.
 pub fn all(state: &State) -> impl Iterator<Item = &Rollout> {
     state.migrations.rollouts.values().map(AsRef::as_ref)
 }
@@ -241,7 +243,7 @@ fn latest<'a>(state: &'a State, channel: &str) -> Option<&'a Rollout> {
     of_channel.max_by_key(|rollout| rollout.started)
 }
 
-/// The rollout with this id, or the latest of the channel with this name.
+/// Finds a rollout by its id. If `text` is a channel's name instead, returns that channel's latest rollout.
 pub fn find<'a>(state: &'a State, text: &str) -> Result<&'a Rollout, Refusal> {
     let by_id = RolloutId::parse(text).ok().and_then(|id| state.migrations.rollouts.get(&id));
     let found = by_id.map(AsRef::as_ref).or_else(|| latest(state, text));

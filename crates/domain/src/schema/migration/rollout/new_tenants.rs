@@ -10,7 +10,8 @@ use crate::schema::code_migrations;
 use crate::schema::migration::migrate::is_in_use;
 use crate::tenant::Tenant;
 
-/// Updates the channel's limit for new tenants when a rollout's status changes. Call before the rollout is stored.
+/// Updates the highest version that new tenants may get when a rollout's status changes. Call this before storing the
+/// rollout, because it compares the new status with the stored status.
 pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     let before = state.migrations.rollouts.get(&rollout.id).map(|known| known.status);
     if before == Some(rollout.status)
@@ -46,8 +47,8 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     state.schemas.insert(rollout.channel.clone(), channel);
 }
 
-/// The most common version among the channel's unpinned tenants. A tie goes to the later version only after a finished
-/// rollout to all tenants.
+/// The most common version among the channel's unpinned tenants. In a tie, the later version wins if the rollout is
+/// done and had selected all tenants. Otherwise the earlier version wins.
 fn most_common(state: &State, rollout: &Rollout, version: impl Fn(&Tenant) -> u32) -> Option<u32> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {

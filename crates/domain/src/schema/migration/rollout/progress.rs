@@ -1,4 +1,4 @@
-//! Where each tenant of a rollout stands.
+//! Computes the progress of a rollout: the stage of each tenant, and the counts for each wave.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +16,9 @@ pub enum Stage {
     Running,
     Done,
     Failed,
-    /// Not migrated, because it is pinned.
+    /// The tenant is pinned, so the rollout skips it.
     Pinned,
-    /// Not migrated, because it has a later version than the rollout's.
+    /// The tenant is already past the rollout's target version, so the rollout skips it.
     Ahead,
 }
 
@@ -50,13 +50,13 @@ impl Totals {
 }
 
 impl Rollout {
-    /// The tenants that it concerns, each with its wave and stage.
+    /// The tenants that the rollout covers, each with its wave and stage.
     pub fn tenants<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (&'a Tenant, u32, Stage)> {
         let of_channel = state.tenants.values().filter(|tenant| tenant.schema.channel == self.channel);
         of_channel.filter_map(|tenant| Some((&**tenant, self.wave_of(tenant), self.stage(state, tenant)?)))
     }
 
-    /// The versions whose down scripts a rollback still has to run in at least one tenant, newest first.
+    /// The versions that a rollback still has to undo in at least one tenant, newest first.
     pub fn down_versions(&self, state: &State) -> Vec<u32> {
         if !self.is_rolling_back || !self.is_open() {
             return Vec::new();
@@ -93,8 +93,8 @@ impl Rollout {
     pub fn stage(&self, state: &State, tenant: &Tenant) -> Option<Stage> {
         let is_member = self.members.contains_key(&tenant.id);
         let is_new = tenant.status == Status::Provisioning;
-        // Down scripts drop data. So a rollback covers only the tenants that this rollout migrated, and those that were
-        // created after it started.
+        // Down scripts drop data. So a rollback covers only the tenants that this rollout migrated, and the tenants
+        // that were created after the rollout started.
         let may_join = !self.is_rolling_back || tenant.created > self.created;
         let is_concerned = is_member || (may_join && self.selection.holds(state, tenant));
         if !(is_in_use(tenant) || is_new) || !is_concerned {
@@ -128,7 +128,8 @@ impl Rollout {
         if self.is_rolling_back {
             return applied > goal || half_applied.is_some_and(|version| version > goal);
         }
-        // After a failover without a synchronous standby, the database may lack a version that the registry has.
+        // A failover without a synchronous standby can lose commits. The database may then lack a version that the
+        // registry has recorded as applied.
         let is_doubtful = tenant.unready.as_ref().is_some_and(|unready| unready.cause == Cause::Schema);
         applied < goal
             || is_doubtful

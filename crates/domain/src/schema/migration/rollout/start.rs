@@ -1,4 +1,4 @@
-//! Starts a rollout: selects its tenants and fixes its waves.
+//! Starts a rollout: selects its tenants and assigns them to waves.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use crate::values::Name;
 /// How many tenants may be migrated at once on one instance.
 pub const PER_INSTANCE: RangeInclusive<u32> = 1..=64;
 const ENDED_MAX: usize = 100;
-/// The most failures that are kept for a rollout that is no longer its channel's latest.
+/// The maximum number of failures that a rollout keeps once its channel has a newer rollout.
 const OLD_FAILURES_MAX: usize = 20;
 
 /// How many tenants may fail before the rollout pauses.
@@ -54,7 +54,7 @@ impl Budget {
 pub struct Start {
     pub id: RolloutId,
     pub channel: Name,
-    /// A number or name. Empty: the newest.
+    /// The target version's number or name. An empty string means the newest version.
     pub version: String,
     pub selection: Selection,
     pub canary: Canary,
@@ -126,7 +126,8 @@ pub(in crate::schema::migration) fn start(
     for (wave, (name, tenants)) in (0..).zip(division.waves) {
         rollout.waves.push(name);
         for tenant in tenants {
-            // A rollback must not remove a version that the tenant had already applied after a gap.
+            // Use the tenant's highest version, even if it lacks an earlier version. A rollback must not undo a
+            // version that the tenant had applied before the rollout.
             let from = versions::highest(state, tenant);
             rollout.members.insert(tenant.id.clone(), Member { wave, from });
         }
@@ -177,8 +178,8 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     }
 }
 
-/// Trims earlier rollouts to keep State small. Their lists of members can be dropped, because only a rollback needs
-/// them, and only a channel's latest rollout that migrated a tenant can be rolled back.
+/// Trims earlier rollouts to keep the state small. Only a rollback needs a rollout's list of members. A rollout cannot
+/// be rolled back once a later rollout of its channel has tenants to migrate, so its list can then be dropped.
 fn retire_earlier(state: &mut State, new: &Rollout) {
     let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
     for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {

@@ -11,10 +11,10 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// The most rules in one request, and the most waves that they may produce.
+/// The maximum number of wave rules in one request, and of the waves that those rules may produce.
 pub const WAVES_MAX: usize = 64;
 
-/// The first wave.
+/// Selects the tenants of the first wave.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Canary {
@@ -26,7 +26,8 @@ pub enum Canary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum WaveRule {
-    /// Enough tenants that this wave and the earlier ones cover this percentage of all tenants.
+    /// A cumulative percentage of all tenants. The wave takes as many tenants as are needed to reach it, counting the
+    /// tenants of earlier waves.
     Percent(u32),
     Region(Name),
     Label(String, String),
@@ -69,8 +70,8 @@ pub(super) fn divide<'a>(
     canary: &Canary,
     rules: &[WaveRule],
 ) -> Result<Division<'a>, Refusal> {
-    // Put active, idle tenants first, because a canary should have traffic and be able to start at once. Otherwise the
-    // order is by id, which is random, so each wave is spread over the groups.
+    // Put active tenants with no running operation first, because a canary should have traffic and be able to start
+    // at once. Apart from that, tenants stay in id order. Ids are random, so each wave is spread over the groups.
     tenants.sort_by_key(|tenant| (tenant.status != Status::Active, tenant.operation.is_some()));
     let total = tenants.len();
     let mut division = Division { waves: Vec::new(), has_canary: false, left: tenants };
@@ -155,7 +156,8 @@ impl<'a> Division<'a> {
     }
 }
 
-/// Refuses an unknown label. A misspelt one would put every tenant into the last wave, or select none.
+/// Refuses a label that no tenant has. A misspelt label in a wave rule would put every tenant into the last wave, and
+/// a misspelt label in the selection would match no tenant.
 pub(super) fn check_label(
     state: &State,
     field: &str,

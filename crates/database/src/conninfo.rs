@@ -1,6 +1,6 @@
 //! Splits a PostgreSQL connection string into libpq's parameters. Each caller decides which of them it supports.
 //!
-//! No error quotes the string, because it may hold a password.
+//! Errors never quote the connection string, because it may contain a password.
 
 use std::net::Ipv6Addr;
 
@@ -58,7 +58,7 @@ enum Syntax {
 }
 
 impl ConnInfo {
-    /// Takes a URL, a JDBC URL, `[USER@]HOST[:PORT]`, or `host=… user=…`.
+    /// Parses a URL, a JDBC URL, `[USER@]HOST[:PORT]`, or `host=… user=…`.
     ///
     /// Unlike libpq, it accepts surrounding quotes, upper case, and an unencoded `@` or `%` in the login.
     pub fn parse(text: &str) -> Result<ConnInfo, Error> {
@@ -72,8 +72,8 @@ impl ConnInfo {
         Ok(ConnInfo { parameters: pairs.collect(), is_url: false })
     }
 
-    /// Takes only a URL that libpq reads in the same way. Use it if the URL is also passed to a program such as
-    /// `pg_dump`.
+    /// Parses a URL, and refuses any form that libpq would refuse or read differently. Use this function if the URL is
+    /// also passed to a program such as `pg_dump`.
     pub fn parse_libpq_url(text: &str) -> Result<ConnInfo, Error> {
         parse_url(text, Syntax::Libpq)
     }
@@ -87,7 +87,7 @@ impl ConnInfo {
 }
 
 impl Syntax {
-    /// Called for input that libpq refuses or reads differently.
+    /// Returns `error` unless the syntax is lenient. Call it for input that libpq would refuse or read differently.
     fn tolerate(self, error: Error) -> Result<(), Error> {
         match self {
             Syntax::Libpq => Err(error),
@@ -155,13 +155,13 @@ fn split_login(text: &str, syntax: Syntax) -> Result<(&str, &str), Error> {
     let Some((login, rest)) = text.split_once('@').filter(|(login, _)| !login.contains('/')) else {
         return Ok(("", text));
     };
-    // `HOST?user=name@server` has no login.
+    // In `HOST?user=name@server`, the `@` belongs to a parameter, so the text before it is not a login.
     let query = login.split_once('?').map_or("", |(_, query)| query);
     if query.rsplit('&').next().is_some_and(may_hold_at) {
         syntax.tolerate(Error::At)?;
         return Ok(("", text));
     }
-    // Azure's `name@server` is often pasted without encoding.
+    // Azure's user names have the form `name@server`, and users often paste them without encoding the `@`.
     let address = &rest[..rest.find(['/', '?']).unwrap_or(rest.len())];
     let Some(at) = address.rfind('@') else {
         return Ok((login, rest));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn pasted_forms_are_accepted_unless_libpq_must_read_them_too() {
+    fn pasted_forms_are_accepted_only_by_the_lenient_parser() {
         for (text, expected, error) in [
             (" 'PostgreSQL://Admin:@DB./' ", "host=DB. user=Admin", Error::Scheme),
             ("jdbc:postgresql://db:1/d?User=a@srv", "host=db port=1 dbname=d user=a@srv", Error::Scheme),

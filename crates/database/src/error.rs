@@ -11,7 +11,7 @@ use crate::{agent_schema, redact};
 
 /// The SQLSTATE that `roles::disown` raises if a role owns a database or tablespace that Reeve did not create.
 pub(crate) const OWNS_SHARED_OBJECT: &str = "RV001";
-/// The error code for a query that returned other rows than the agent expects.
+/// The error code for a query whose result is not what the agent expects.
 pub const UNEXPECTED_RESULT: &str = "UNEXPECTED_RESULT";
 
 /// Why an action on the instance failed.
@@ -70,8 +70,8 @@ impl Error {
     }
 }
 
-/// Whether a SQLSTATE is transient: connections, resources, locks, shutdowns, serialization, and a database that
-/// another session is creating.
+/// Whether a SQLSTATE is transient. This covers errors about connections, resources, locks, shutdowns and
+/// serialization. It also covers a database that already exists because another session is creating it.
 fn is_transient(code: &str) -> bool {
     ["08", "40", "53", "57", "58"].iter().any(|class| code.starts_with(class))
         || code == "42P04"
@@ -79,7 +79,7 @@ fn is_transient(code: &str) -> bool {
         || code == "55006"
 }
 
-/// The cause and the remedy of an error that lasts until an operator acts.
+/// For an error that persists until an operator acts, a message that gives the cause and the fix.
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
         agent_schema::NAME_IS_TAKEN => {
@@ -90,7 +90,7 @@ fn remedy(code: &str) -> Option<&'static str> {
         ),
         "53100" => Some("PostgreSQL's disk is full: free space there"),
         "53200" => Some(
-            "PostgreSQL is out of memory or of locks: if its log says \"out of shared memory\", raise \
+            "PostgreSQL has run out of memory or locks: if its log says \"out of shared memory\", raise \
              max_locks_per_transaction with `reeve group config set`, or create fewer tables in one transaction",
         ),
         "53300" => Some("PostgreSQL has no free connection: close some, or raise the limit"),
@@ -148,13 +148,14 @@ impl From<sqlx::Error> for Error {
             return without_sqlstate(&error);
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
-        // RAISE can put any text into the error's table field.
+        // Omit the table's name if the error came from RAISE, which can put any text, even tenant data, into that
+        // field.
         let is_raised = db_error.try_downcast_ref().is_some_and(redact::is_raised);
         refused(code, db_error.table().filter(|_| !is_raised))
     }
 }
 
-/// For callbacks whose error type sqlx dictates. Converting back is lossless.
+/// Wraps an error for callbacks that must return `sqlx::Error`. Converting it back yields the original error.
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> sqlx::Error {
         sqlx::Error::Configuration(Box::new(error))
@@ -169,7 +170,8 @@ impl From<io::Error> for Error {
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
-        // These settings are flags of `backup store add` here, and not a section of a configuration file.
+        // The message may name configuration keys under `backup.s3`. Remove that prefix, because the user sets these
+        // values with flags of `backup store add`.
         let what = error.what.replace("backup.s3.", "");
         match error.reason {
             Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),

@@ -5,12 +5,12 @@ use reeve_domain::access::database_login::{self, Access};
 use reeve_domain::ids::LoginId;
 use sqlx::AssertSqlSafe;
 
-/// A role or database of a tenant, or one of the control roles: letters, digits and '_' only.
+/// The name of a tenant's role or database, or of a control role. It contains only letters, digits and '_'.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ident(String);
 
 impl Ident {
-    /// The tenant's database, and its group role.
+    /// The name of the tenant's database, which is also the name of the tenant's group role.
     pub fn of(tenant: &TenantId) -> Ident {
         Ident(tenant.to_string())
     }
@@ -40,7 +40,7 @@ impl Ident {
         Ident(database_login::role(tenant, access, id))
     }
 
-    /// Reads the name of a personal login's role.
+    /// Parses the name of a personal login's role.
     pub fn parse_login(name: &str) -> Option<(Ident, TenantId, Access)> {
         let (tenant, suffix) = name.rsplit_once('_')?;
         let (access, digits) = match suffix.split_at_checked(2)? {
@@ -52,7 +52,7 @@ impl Ident {
         Some((Ident::login(&tenant, access, &id), tenant, access))
     }
 
-    /// Whether a name is that of a role which exists only for personal logins or for dumps, of any tenant.
+    /// Whether `name` is a role that some tenant has only for personal logins or for dumps.
     pub fn is_for_logins(name: &str) -> bool {
         let tenant = ["_read", "_login", "_dump"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
         tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
@@ -63,7 +63,7 @@ impl Ident {
         &self.0
     }
 
-    /// Quoted, for statements.
+    /// The quoted name, for use in statements.
     pub fn quoted(&self) -> String {
         quoted(&self.0)
     }
@@ -102,18 +102,18 @@ pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A text as a literal. Backslashes are ordinary: standard_conforming_strings is on.
+/// Quotes text as a string literal. Backslashes need no escaping, because `standard_conforming_strings` is on.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\0', "").replace('\'', "''"))
 }
 
-/// Marks the agent's own SQL, built only from quoted parts, as safe.
+/// Marks the agent's own SQL as safe. Every name and value in it must already be quoted.
 pub fn ours(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }
 
-/// Marks SQL that comes from a tenant, or runs in the same session as such SQL, as safe. It must run as the tenant's
-/// own migration role, never as a superuser.
+/// Marks a tenant's SQL as safe. Use it also for other SQL that runs in the same session. The session must use the
+/// tenant's own migration role, never a superuser.
 pub fn tenants_own(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }

@@ -1,8 +1,8 @@
 //! Everything that Reeve does in PostgreSQL through a connection.
 //!
-//! A [`Server`] describes how to connect and what its account can do. Features are functions or small types that borrow
-//! it.
-//! Nothing here reads the data directory or looks at the server's processes; `reeve-host` does that.
+//! A [`Server`] describes how to connect to a PostgreSQL server, and what the admin account can do there. Each feature
+//! is a function or a small type that borrows a `Server`. Nothing here reads the data directory or looks at the
+//! server's processes; `reeve-host` does that.
 
 pub mod acting;
 pub mod admission;

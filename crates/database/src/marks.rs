@@ -1,11 +1,12 @@
-//! Marks the agent's own sessions, so that the reader of PostgreSQL's log can recognise them and the operation that
-//! each one serves.
+//! Marks the agent's own sessions. The code that reads PostgreSQL's log uses the marks to recognise these sessions,
+//! and to find the operation that each session belongs to.
 //!
-//! The role alone is not enough. A person on the Unix socket uses the same role as the agent, and a tenant uses the
-//! same role as the agent's probes. So the agent appends a mark to its `application_name`: a serial number and its MAC.
+//! A session's role does not identify the agent. A person on the Unix socket uses the same role as the agent, and a
+//! tenant uses the same role as the agent's probes. So the agent appends a mark to its `application_name`. The mark is
+//! a serial number and a MAC of that number.
 //!
-//! A copied mark is useless. Other sessions can see a mark only after its login was logged, and the log reader accepts
-//! each mark only once.
+//! A copied mark is useless, because the log reader accepts each mark only once. By the time that another session can
+//! see a mark, PostgreSQL has already logged the agent's login with that mark.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -23,16 +24,19 @@ use crate::sql::command::Kind;
 pub const SUPERUSER: &str = "ctl_agent";
 /// The prefix of the log line that is written instead of a script that contains a password.
 pub const ANNOUNCED: &str = "reeve-agent runs: ";
-/// Begins the `application_name` of a person's session from `reeve-agent psql`. The percent-encoded OS user follows.
+/// The prefix of the `application_name` of a session that a person opens with `reeve-agent psql`. The person's OS user
+/// name follows, percent-encoded.
 pub const EMERGENCY_SESSION: &str = "reeve-psql:";
-/// Begins the comment with which `reeve-agent psql` writes its reason to PostgreSQL's log.
+/// The prefix of the SQL comment that `reeve-agent psql` sends to record the person's reason in PostgreSQL's log.
 pub const EMERGENCY_REASON: &str = "-- reason for emergency access: ";
-/// A regular expression for an `application_name` that has a mark. It does not show that the mark is genuine.
+/// A regular expression for an `application_name` that has a mark. A match does not prove that the mark is genuine.
 pub(crate) const MARKED: &str = " [0-9a-f]+[.][0-9a-f]{16} ";
 
-/// The length to which the name before a mark is cut, because PostgreSQL keeps only 63 bytes of an `application_name`.
+/// The name that precedes a mark is truncated to this length, because PostgreSQL keeps only 63 bytes of an
+/// `application_name`.
 const NAME_CHARS_MAX: usize = 12;
-/// How many serial numbers are remembered. A mark is refused if this many later ones were logged before it.
+/// How many serial numbers are remembered. A mark is refused if the log already has this many marks with higher serial
+/// numbers.
 const SEEN_MAX: usize = 256;
 
 static KEY: OnceLock<hmac::Key> = OnceLock::new();
@@ -42,7 +46,8 @@ tokio::task_local! {
     static OPERATION: String;
 }
 
-/// Runs `work` for an operation, or for none if `id` is empty.
+/// Runs `work` so that its sessions and scripts are marked with the operation `id`. If `id` is empty, the marks name
+/// no operation.
 pub fn for_operation<F: Future>(id: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
     let id = OperationId::parse(id).map(|id| id.to_string());
     OPERATION.scope(id.unwrap_or_default(), work)
@@ -61,7 +66,7 @@ pub fn set_key(secret: impl FnOnce() -> Vec<u8>, seen: &Seen) {
     SERIAL.fetch_max(used + 1, Ordering::Relaxed);
 }
 
-/// An `application_name` for one connection.
+/// Appends a new mark to `name`. Use the result as the `application_name` of one connection only.
 pub fn marked(name: &str) -> String {
     SERIAL.fetch_max(jiff::Timestamp::now().as_millisecond().unsigned_abs() * 1_000, Ordering::Relaxed);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
@@ -70,7 +75,8 @@ pub fn marked(name: &str) -> String {
     format!("{name} {serial:x}.{} {operation}", mac(serial, &operation))
 }
 
-/// The options for one connection. A migration's session is not marked, since it runs the tenant's SQL.
+/// Adds a new mark to the options for one connection. A migration's session is not marked, since it runs the tenant's
+/// SQL.
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
@@ -95,7 +101,8 @@ fn mac(serial: u64, operation: &str) -> String {
 pub struct Seen(BTreeSet<u64>);
 
 impl Seen {
-    /// Returns the operation, which may be empty, if the name has a genuine and unused mark.
+    /// If the name has a genuine and unused mark, returns the operation's id. The id is empty if the mark names no
+    /// operation.
     pub fn accept(&mut self, application_name: &str) -> Option<String> {
         let mut words = application_name.split(' ').skip(1);
         let (serial, tag) = words.next()?.split_once('.')?;
@@ -120,14 +127,15 @@ pub(crate) fn with_operation(script: String) -> String {
     }
 }
 
-/// The operation that `with_operation` added.
+/// The operation id that `with_operation` appended to a script.
 pub fn operation_of(script: &str) -> Option<String> {
     let (_, id) = script.strip_suffix(" */")?.rsplit_once("\n/* ")?;
     Some(OperationId::parse(id).ok()?.to_string())
 }
 
-/// If the script sets a password, returns SQL to run before it. That SQL turns off the session's statement logging, so
-/// that the password is not logged. It then logs the script's changes itself, without their literals.
+/// If the script sets a password, returns SQL to run before the script. That SQL turns off the session's statement
+/// logging, so that the password is not logged. It then writes the script's changes to the log, with their literals
+/// removed.
 pub(crate) fn announcement(script: &str) -> Option<String> {
     if !script.contains("PASSWORD '") {
         return None;

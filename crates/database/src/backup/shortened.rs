@@ -13,10 +13,10 @@ use crate::roles::{self, DUMP_ROLE};
 use crate::server::{Server, connect};
 
 const SUSPECTS: &str = include_str!("shortened.sql");
-/// Forces a plain index scan, because only that reads the row that each index entry points to.
+/// Forces a plain index scan, because no other kind of scan reads the row of every index entry.
 const BEFORE_SCAN: &str = "SAVEPOINT scan; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; \
     SET LOCAL enable_sort = off; SET LOCAL jit = off";
-/// The SQLSTATEs that mean that the table or its column was dropped after it was listed.
+/// A query fails with one of these SQLSTATEs if the table or its column was dropped after the suspects were listed.
 const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 
 /// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.
@@ -47,7 +47,8 @@ pub async fn in_snapshot(snapshot: &mut Snapshot) -> Result<Vec<String>, Error> 
     confirm(&mut snapshot.session, &mut current, suspects).await
 }
 
-/// Both sessions are the dump role's, and the first is in a transaction.
+/// Returns the names of the suspects that really are truncated. Both sessions must be logged in as the dump role, and
+/// `session` must be in a transaction.
 async fn confirm(
     session: &mut PgConnection,
     current: &mut PgConnection,
@@ -72,8 +73,8 @@ async fn confirm(
     Ok(shortened)
 }
 
-/// Whether an index entry points beyond the table's end. For a truncated table the query usually fails instead, unless
-/// the lost pages are still in memory.
+/// Whether an index entry points beyond the table's end. For a truncated table, this usually returns an error, because
+/// the query cannot read the lost pages. It returns true if those pages are still in memory.
 async fn points_beyond_end(
     session: &mut PgConnection,
     current: &mut PgConnection,

@@ -1,9 +1,9 @@
-//! Manages a tenant's side databases: one that a dump is being loaded into (`TENANT_new_…`), and a former database that
-//! a restore has replaced (`TENANT_old_…`).
+//! Manages a tenant's side databases. There are two kinds: a new database into which a dump is being loaded
+//! (`TENANT_new_…`), and a former database that a restore has replaced (`TENANT_old_…`).
 //!
-//! The tenant's logins cannot connect to either: no HBA rule admits them, or on a shared server they lack `CONNECT`.
-//! The dump is loaded by a temporary login role that has the same name as the side database, and the privileges of the
-//! tenant's migration role.
+//! The tenant's logins cannot connect to a side database, because no HBA rule admits them. On a shared server, they
+//! lack the `CONNECT` privilege instead. A temporary login role loads the dump. That role is named after the side
+//! database, and has the privileges of the tenant's migration role.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -19,7 +19,7 @@ use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement, connect};
 use crate::tenant::TenantSpec;
 
-/// One of a tenant's side databases, which need not exist.
+/// Identifies one of a tenant's side databases. The database need not exist.
 pub struct SideDatabase<'a> {
     pub(crate) server: &'a Server,
     pub(crate) tenant: &'a TenantId,
@@ -70,8 +70,8 @@ impl<'a> SideDatabase<'a> {
         self.server.execute_ending_blockers("postgres", &[format!("DROP ROLE IF EXISTS {name}")]).await
     }
 
-    /// Creates an empty database with the privileges of a new tenant's database. A database that an earlier attempt
-    /// left is dropped first.
+    /// Creates an empty database with the same grants as a new tenant's database. If an earlier attempt left the
+    /// database behind, it is dropped first.
     pub async fn create(&self, spec: &TenantSpec) -> Result<Loader<'_>, Error> {
         self.remove().await?;
         let (name, password) = (quoted(self.name), random_password());
@@ -154,7 +154,7 @@ impl Loader<'_> {
         Ok(session)
     }
 
-    /// A new session for creating large objects, such that all of the tenant's logins can use them.
+    /// A new session for creating large objects. All of the tenant's logins can use the objects that it creates.
     pub(super) async fn session_for_large_objects(&self) -> Result<PgConnection, Error> {
         let mut session = self.session().await?;
         // With this capability, privilege checks on large objects are disabled, so any owner works. Without it, the

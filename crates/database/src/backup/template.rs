@@ -10,7 +10,7 @@ use crate::roles;
 use crate::schema::privileges;
 use crate::server::Server;
 
-/// Fails if the dump is too large, or if it holds the name of the template's database.
+/// Returns the dump. Fails if the dump is too large, or if it contains the name of the template's database.
 pub async fn dump(server: &Server, template: &TenantId) -> Result<Vec<u8>, Error> {
     let database = template.as_str();
     roles::admit_dump(server, database).await?;

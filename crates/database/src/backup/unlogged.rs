@@ -9,7 +9,7 @@ use crate::error::Error;
 /// Limits the list in a warning, because an operation's record truncates each reported line at 400 bytes.
 const LIST_BYTES_MAX: usize = 280;
 
-/// A sequence that belongs to an unlogged table's column is left out.
+/// Lists the unlogged tables and sequences, except for sequences that belong to a column of an unlogged table.
 const UNLOGGED: &str = "SELECT c.relkind = 'r', format('%I.%I', n.nspname, c.relname) COLLATE \"C\" \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relpersistence = 'u' AND c.relkind IN ('r', 'S') AND NOT (c.relkind = 'S' AND EXISTS ( \
@@ -17,8 +17,8 @@ const UNLOGGED: &str = "SELECT c.relkind = 'r', format('%I.%I', n.nspname, c.rel
         AND d.objid = c.oid AND d.refclassid = 'pg_class'::regclass AND t.relpersistence = 'u')) \
     ORDER BY 2";
 
-/// Warnings that list the unlogged tables and sequences. `session` must be the dump role's, whose `search_path` has
-/// only `pg_catalog`.
+/// Returns warnings that list the unlogged tables and sequences. `session` must be logged in as the dump role, so that
+/// its `search_path` has only `pg_catalog`.
 pub async fn warnings(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     let found: Vec<(bool, String)> = sqlx::query_as(UNLOGGED).fetch_all(session).await?;
     let mut warnings = Vec::new();

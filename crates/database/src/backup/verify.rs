@@ -1,4 +1,4 @@
-//! Checks the indexes of a restored database, before it replaces the tenant's current database.
+//! Checks the indexes of a restored database before that database replaces the tenant's current one.
 
 use sqlx::PgConnection;
 

@@ -16,18 +16,18 @@ use super::selection::Selection;
 use super::table::{Column, Name, SchemaChange, Table};
 use crate::agent_schema;
 
-/// The catalog as it was when the session began, so it may be newer than the changes that are being decoded.
+/// The catalog as it was when the session began. The changes that are being decoded may be older than this catalog.
 #[derive(Default)]
 pub struct Catalog {
     pub tables: HashMap<u32, Table>,
     /// Type names by OID, to describe columns that have been altered since the change that is being decoded.
     pub types: HashMap<u32, String>,
-    /// Schema changes are detected by polling (see `polling`). Each arrives as a marker in the WAL, possibly after rows
-    /// that it has already affected.
+    /// Whether schema changes are detected by polling (see `polling`). If so, each schema change arrives as a marker
+    /// in the WAL. Rows that were written with the new schema may arrive before the marker.
     pub is_polled: bool,
 }
 
-/// A message that cannot be decoded without the `polling` journal, with its table's OID.
+/// A message that cannot be decoded without the `polling` journal. Each variant holds the table's OID.
 #[derive(Clone, Copy)]
 enum Question {
     Relation(u32),
@@ -38,7 +38,8 @@ pub struct Changes<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
     pub catalog: Catalog,
-    /// This decoder serves a resend (see `outdated`), so it decodes only the rows of the tables in `catalog`.
+    /// Whether this decoder belongs to a resend (see `outdated`). If so, it decodes only the rows of the tables in
+    /// `catalog`.
     is_resend: bool,
     /// The last event that the sink has stored. After an error, a large transaction resumes from here instead of from
     /// its start.
@@ -53,16 +54,18 @@ pub struct Changes<'a> {
     skipped: HashMap<u32, u64>,
     /// The tables whose schema change must be announced before their next row, each with its former description.
     unannounced: HashMap<u32, Table>,
-    /// When polling, the description of each table that was last sent to the sink. It avoids announcing a change twice.
+    /// For each table, the description that was last sent to the sink. Polling uses it to avoid announcing a change
+    /// twice.
     announced: HashMap<u32, Table>,
     transaction: Option<Commit>,
     xid: u32,
-    /// The event counter. It advances regardless of what is selected or sent, so that an event keeps its ID.
+    /// The event counter. It also counts changes that are not selected or not sent, so that an event gets the same ID
+    /// each time it is decoded.
     number: u64,
     /// All transactions that committed before this LSN are decoded.
     position: u64,
-    /// The batch's last event belongs to the current transaction. It is held until the next message shows whether it
-    /// ends that transaction.
+    /// Whether the batch's last event belongs to the current transaction. Such an event is not sent until the next
+    /// message shows whether it is the transaction's last event.
     has_open_event: bool,
     /// The outdated tables that the current transaction has changed. Those changes were not sent.
     held_back: BTreeSet<Arc<str>>,
@@ -116,12 +119,12 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// A decoder for the changes to the catalog's tables since their new snapshot.
+    /// A decoder for a resend. It decodes the changes made to the tables in `catalog` after the resend's snapshot.
     pub fn of_resend(origin: &'a Origin, selection: &'a Selection, catalog: Catalog) -> Changes<'a> {
         Changes { is_resend: true, ..Changes::new(origin, selection, catalog, EventId::default(), None) }
     }
 
-    /// Decodes the messages that the connection has buffered, for as long as [`Changes::wants_more`].
+    /// Decodes the messages that the connection has buffered, for as long as [`Changes::wants_more`] is true.
     pub fn read(&mut self, connection: &mut Connection) -> Result<(), Stop> {
         loop {
             if self.transaction.is_none()
@@ -156,7 +159,8 @@ impl<'a> Changes<'a> {
         self.question.map(|_| self.xid)
     }
 
-    /// Resolves the pending message from the journal, or returns the table whose verdict is [`Verdict::Unknown`].
+    /// Uses the journal to resolve the pending message. If the verdict is [`Verdict::Unknown`], the message stays
+    /// pending and this returns the table's OID.
     pub(super) fn consult(&mut self, journal: &Journal) -> Result<Option<u32>, Stop> {
         match self.question {
             Some(Question::Marker(id)) => {
@@ -218,7 +222,8 @@ impl<'a> Changes<'a> {
         Some((self.selection.not_streamed(tables.values()), self.outdated.describe(tables)))
     }
 
-    /// Advances the position between transactions, so that it also moves while only other databases write.
+    /// Advances the position to `lsn`, except in the middle of a transaction. This keeps the position moving when all
+    /// writes go to other databases.
     pub fn keepalive(&mut self, lsn: u64) {
         if self.transaction.is_none() {
             self.position = self.position.max(lsn);
@@ -285,7 +290,7 @@ impl<'a> Changes<'a> {
         self.keepalive(end_lsn);
     }
 
-    /// As in Debezium, a changed key is a delete and an insert.
+    /// Adds an update. As in Debezium, an update that changes the key becomes a delete and an insert.
     fn update<'t>(
         &mut self,
         writer: &RowWriter,
@@ -306,8 +311,8 @@ impl<'a> Changes<'a> {
         }
         let delete = event("d", Some(old), None);
         let insert = Change { old_key: Some(old), ..event("c", None, Some(&new)) };
-        // Unchanged TOAST values are not in the event, so the consumer must copy them from the old row. In that case,
-        // send the insert before the delete.
+        // Unchanged TOAST values are not in the event, so the consumer must copy them from the old row. If there are
+        // such values, send the insert first, while the consumer still has the old row.
         let (first, second) = match new.unchanged.is_empty() {
             true => (delete, insert),
             false => (insert, delete),
@@ -340,8 +345,8 @@ impl<'a> Changes<'a> {
         let why = change.harm(had_rows, has_rows);
         let why = why.or(has_missed.then_some("it was changed while the stream was behind"));
 
-        // Make the consumer discard its wrong rows before the schema change, which is then easy to apply to the empty
-        // table.
+        // If the consumer's rows are wrong, make it discard them before it gets the schema change. A schema change is
+        // easy to apply to an empty table.
         let commit = self.transaction.as_ref().ok_or(Malformed)?;
         let events = self.batch.events.len();
         let discarded =
@@ -350,7 +355,7 @@ impl<'a> Changes<'a> {
             self.batch.discard(commit, self.number, table);
         }
         // A schema change reserves two event numbers, and normally takes the second. A change recorded by release 0.2
-        // takes the first, because that release may already have sent it under that ID.
+        // takes the first, because release 0.2 may already have sent the change with the first number.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
         self.unannounced.remove(&id);
@@ -380,7 +385,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Numbers the next change, which may become two events, and finds out where it goes.
+    /// Reserves event numbers for the next change to table `id`, and returns how to handle that change.
     fn next(&mut self, id: u32) -> Result<Target, Stop> {
         self.number += self.step();
         let lsn = self.transaction.as_ref().map_or(0, |commit| commit.lsn);
@@ -410,8 +415,8 @@ impl<'a> Changes<'a> {
         Ok(target)
     }
 
-    /// How many event numbers each change reserves: two, because a change may become two events. Polling reserves one
-    /// more, before the change, for [`Changes::announce_ahead`].
+    /// How many event numbers each change reserves. A change needs two, because it may become two events. With
+    /// polling, a third number precedes those two, for [`Changes::announce_ahead`].
     fn step(&self) -> u64 {
         if self.catalog.is_polled { 3 } else { 2 }
     }
@@ -448,13 +453,14 @@ impl<'a> Changes<'a> {
         }
         match RowWriter::new(&table, relation.is_full, self.selection) {
             Ok(writer) => Ok(Target::Rows(Arc::new(writer))),
-            // A dropped partition has no masking rule. The event for its drop reports that rows were left out.
+            // No masking rule matches a partition that has since been dropped. Skip its rows: the later event for the
+            // drop reports that rows were left out.
             Err(_) if known.is_none() => Ok(Target::Ignored),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The table as it was at the time of the change, with the details that the WAL lacks taken from the catalog.
+    /// Describes the table as it was at the time of the change. Details that are not in the WAL come from the catalog.
     fn as_decoded(&self, relation: &Relation, known: Option<&Table>) -> Table {
         let mut table = known.cloned().unwrap_or_default();
         let described = std::mem::take(&mut table.columns);
@@ -494,7 +500,8 @@ mod tests {
         Tuple { values: vec![Some(id), note], unchanged: Vec::new() }
     }
 
-    /// The events of one transaction on `public.visits (id, note)`, which the catalog no longer has.
+    /// The events of one transaction on the table `public.visits (id, note)`. The table is not in the catalog, as if
+    /// it had been dropped.
     fn events(stored: EventId, messages: Vec<Message<'static>>) -> Vec<Value> {
         let origin = Origin::new(&StreamOrder {
             stream_id: "cdc_1".into(),
@@ -519,7 +526,8 @@ mod tests {
         let catalog = Catalog { types: [(23, "integer".to_owned())].into(), ..Catalog::default() };
         let selection = Selection::default();
         let mut changes = Changes::new(&origin, &selection, catalog, stored, None);
-        // When a batch is taken after each message, the event that may end the transaction is held back.
+        // Take a batch after each message. The decoder must hold back the latest event each time, because it may be
+        // the transaction's last.
         let mut batches = Vec::new();
         for message in [begin, relation].into_iter().chain(messages) {
             changes.apply(message).unwrap();

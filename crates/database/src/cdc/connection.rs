@@ -22,12 +22,12 @@ use crate::server::Server;
 use crate::server::capabilities::Capability;
 use crate::server::stream::{self, Stream};
 
-/// The largest row, as text. It bounds the agent's memory.
+/// The maximum size of a row in text form. The limit bounds the agent's memory use.
 pub const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
 /// A tag, two LSNs and a time come before each message of `pgoutput`.
 const DATA_HEADER: usize = 25;
-/// The kinds of the server's messages during authentication.
+/// The type codes of the server's authentication messages.
 const AUTHENTICATED: u32 = 0;
 const CLEAR_TEXT: u32 = 3;
 const MD5: u32 = 5;
@@ -55,7 +55,7 @@ pub enum Received {
     Data(Bytes),
     /// Every transaction that committed before this LSN has been sent.
     Keepalive(u64),
-    /// A change of this relation is above [`ROW_BYTES_MAX`], and is skipped.
+    /// A row change in this relation was larger than [`ROW_BYTES_MAX`], and was skipped.
     TooLarge(u32),
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Login<'a> {
 }
 
 impl Connection {
-    /// For a change stream.
+    /// Opens a connection for a change stream.
     pub async fn open(server: &Server, database: &str) -> Result<Connection, Error> {
         let mut connection = Connection::as_account(server, database).await?;
         connection.has_failover_slots = server.capabilities().has(Capability::FailoverSlots);
@@ -150,7 +150,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Makes [`Connection::start`] ask for the publication of a move.
+    /// Makes [`Connection::start`] read from `publication`, which was created for a tenant move.
     pub(crate) fn use_for_move(&mut self, publication: &str) {
         self.publications = format!("publication_names '{publication}'");
     }
@@ -167,7 +167,7 @@ impl Connection {
         self.expect(AUTHENTICATED).await.map(drop)
     }
 
-    /// The exchange of SCRAM-SHA-256, in which the server proves that it knows the password too.
+    /// Runs the SCRAM-SHA-256 exchange, in which the server also proves that it knows the password.
     async fn prove_password(&mut self, password: &str) -> Result<(), Error> {
         let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         let mut message = BytesMut::new();
@@ -187,7 +187,7 @@ impl Connection {
         }
     }
 
-    /// The kind and the data of the next message about authentication.
+    /// Reads the next authentication message, and returns its type code and its data.
     async fn authentication(&mut self) -> Result<(u32, Bytes), Error> {
         loop {
             match self.frame()? {
@@ -219,7 +219,7 @@ impl Connection {
         }
     }
 
-    /// Lets standbys copy a slot that release 0.2 created, where the server can do that.
+    /// Lets standbys copy a slot that was created by release 0.2. Does nothing if the server has no failover slots.
     pub async fn enable_failover(&mut self, slot: &str) -> Result<(), Error> {
         if self.has_failover_slots {
             let alter = format!("ALTER_REPLICATION_SLOT \"{slot}\" (FAILOVER)");
@@ -239,7 +239,8 @@ impl Connection {
         }
     }
 
-    /// The LSN at which `timeline` diverged from the `earlier` timeline. `None` if it does not descend from that one.
+    /// The LSN at which `timeline` diverged from the `earlier` timeline. `None` if `timeline` does not descend from
+    /// `earlier`.
     pub async fn fork(&mut self, timeline: u32, earlier: u32) -> Result<Option<u64>, Error> {
         let row = self.query(&format!("TIMELINE_HISTORY {timeline}"), b'Z').await?;
         let [_, Some(history)] = Input(&row).row()?[..] else {
@@ -260,7 +261,7 @@ impl Connection {
         self.query(&start, b'W').await.map(drop)
     }
 
-    /// The next message among those that [`Connection::read`] has read.
+    /// Takes the next message from the buffer that [`Connection::read`] fills. Does not wait.
     pub fn buffered(&mut self) -> Result<Option<Received>, Error> {
         loop {
             let skipped = self.to_skip.min(self.buffer.len());
@@ -295,7 +296,7 @@ impl Connection {
         }
     }
 
-    /// Waits for more bytes. Cancelling it loses none.
+    /// Waits for more bytes. No bytes are lost if the future is cancelled.
     pub async fn read(&mut self) -> Result<(), Error> {
         self.buffer.reserve(READ_BYTES);
         match self.socket.read_buf(&mut self.buffer).await.map_err(lost)? {

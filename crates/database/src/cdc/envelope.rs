@@ -17,12 +17,12 @@ use super::value::{self, Encoding};
 use crate::error::Error;
 use crate::mask::TableMasker;
 
-/// A batch takes no further event at this size. Many HTTP servers refuse more than 1 MiB.
+/// A batch is full once it reaches this size. Many HTTP servers refuse a body of more than 1 MiB.
 const BATCH_BYTES: usize = 512 << 10;
 /// Debezium's placeholder for a TOAST value that an update did not change.
 const UNAVAILABLE: &str = "__debezium_unavailable_value";
 
-/// How every event begins. Its ID follows.
+/// The text that begins every event. The event's ID comes next.
 const ID_MEMBER: &str = r#"{"id":""#;
 
 /// An event's position in its generation. A change gets the same ID each time it is decoded.
@@ -32,7 +32,7 @@ pub struct EventId {
     pub number: u64,
 }
 
-/// What all events of a stream's generation have in common.
+/// The fields that are the same in all events of one generation of a stream.
 #[derive(Clone, Debug)]
 pub struct Origin {
     id_prefix: String,
@@ -40,7 +40,7 @@ pub struct Origin {
     fields: String,
 }
 
-/// What all events of a transaction, or of a snapshot, have in common.
+/// The fields that are the same in all events of one transaction or one snapshot.
 pub struct Commit {
     pub lsn: u64,
     /// Microseconds since 1970.
@@ -57,18 +57,19 @@ pub struct Batch {
     /// A JSON array without its last bracket.
     pub body: Vec<u8>,
     pub events: Vec<(EventId, Range<usize>)>,
-    /// With this batch, all WAL before this LSN is processed. 0 if the position has not changed.
+    /// Once this batch is delivered, all WAL before this LSN is processed. 0 if the position has not changed.
     pub position: u64,
-    /// Set if the batch ends in the middle of a transaction or snapshot: the LSN of that transaction or snapshot.
+    /// If the batch ends in the middle of a transaction or snapshot, the LSN of that transaction or snapshot.
     pub unfinished: Option<u64>,
-    /// When its first event was committed, in microseconds since 1970.
+    /// The commit time of the batch's first event, in microseconds since 1970.
     pub oldest: Option<i64>,
     /// The LSN to restart from instead of `position`, while an outdated table has not been resent yet.
     pub held_at: Option<u64>,
     pub edit: EditStage,
 }
 
-/// The progress of the last edit to the stream's tables or masking rules, once the sink has stored this batch.
+/// How far the last edit of the stream's tables or masking rules has progressed. A batch carries the stage that is
+/// reached once the sink has stored that batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EditStage {
     #[default]
@@ -117,7 +118,7 @@ impl Origin {
         }
     }
 
-    /// A stream's IDs sort in the order of its events.
+    /// Formats an event's ID. The IDs of one stream sort in the order of its events.
     pub fn id(&self, id: EventId) -> String {
         format!("{}-{:016x}-{:012x}", self.id_prefix, id.lsn, id.number)
     }
@@ -160,7 +161,7 @@ impl Batch {
         self.body.len() >= BATCH_BYTES / 2
     }
 
-    /// The batch must have at least one event.
+    /// Closes the JSON array. The batch must have at least one event.
     pub fn into_payload(mut self) -> Payload {
         self.body.push(b']');
         Payload { body: Bytes::from(self.body), events: self.events }
@@ -232,7 +233,7 @@ impl Batch {
         written
     }
 
-    /// Returns where the next event begins.
+    /// Writes the bracket or comma that precedes an event, and returns the offset at which the event begins.
     fn separate(&mut self) -> usize {
         self.body.push(if self.events.is_empty() { b'[' } else { b',' });
         self.body.len()
@@ -266,7 +267,7 @@ fn source_of(table: &Table) -> String {
 }
 
 impl RowWriter {
-    /// Fails if a column has no masking rule.
+    /// Creates a writer for `table`. Fails if the stream is masked and a column has no masking rule.
     pub fn new(table: &Table, is_full: bool, selection: &Selection) -> Result<RowWriter, Error> {
         let columns = table.columns.iter();
         Ok(RowWriter {
@@ -307,7 +308,7 @@ impl RowWriter {
         Ok(())
     }
 
-    /// Every value that leaves the agent passes through here.
+    /// Masks a row's values and writes them as a JSON object. Every column value in an event is written here.
     fn object(
         &self,
         member: &str,

@@ -22,7 +22,7 @@ use crate::error::Error;
 
 /// The `application_name` of a stream's sessions.
 pub const APPLICATION_NAME: &str = "reeve-cdc";
-/// Appended to a stream's slot name, to name the temporary slot that the stream uses to resend tables.
+/// A stream uses a temporary slot to resend tables. That slot's name is the name of the stream's slot plus this suffix.
 pub const RESEND_SUFFIX: &str = "_resend";
 
 /// Why a stream has stopped reading.
@@ -32,7 +32,7 @@ pub enum Stop {
     Gap(String),
     /// A new stream was refused, because its selected tables cannot be sent with its masking rules.
     Refused(Error),
-    /// `wal_level` is too low.
+    /// `wal_level` is too low, and PostgreSQL must restart to raise it.
     AwaitingRestart,
     Failed(Error),
 }

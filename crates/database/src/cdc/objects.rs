@@ -1,6 +1,6 @@
-//! Installs and removes what streams need inside a tenant's database: two publications, and the event triggers that
-//! maintain them and report schema changes. All streams of a tenant share them; see `install.sql`. On servers that do
-//! not allow event triggers, each function here delegates to `polling`.
+//! Installs and removes the objects that streams need inside a tenant's database. These are two publications, and
+//! event triggers that maintain the publications and report schema changes. All streams of a tenant share the objects;
+//! see `install.sql`. On servers that do not allow event triggers, each function here delegates to `polling`.
 
 use reeve_domain::TenantId;
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -13,11 +13,13 @@ use crate::error::Error;
 use crate::server::Server;
 
 /// The first publication has the inserts and truncates of all tables. The second has the updates and deletes, but only
-/// of tables with a replica identity: publishing them for any other table would make PostgreSQL reject those writes.
+/// of tables with a replica identity. If it included any other table, PostgreSQL would reject updates and deletes in
+/// that table.
 pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
 pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
-/// Release 0.2 kept that table in `pg_catalog`. A lagging stream still finds its rows in the WAL.
+/// The name of [`SCHEMA_CHANGES`] in release 0.2, which kept the table in `pg_catalog`. A lagging stream can still
+/// find rows of that old table in the WAL.
 pub(super) const SCHEMA_CHANGES_0_2: &str = "reeve_cdc_schema_changes";
 
 /// The prefix of the streams' objects in the agent's schema.
@@ -25,21 +27,22 @@ const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
 const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
 
-/// `ctl_owner` owns one publication, so that [`DATABASES`] can find it in `pg_shdepend`. That catalog does not list the
-/// bootstrap superuser's objects.
+/// Creates both publications, and makes `ctl_owner` the owner of the second. This lets [`DATABASES`] find the
+/// publication in `pg_shdepend`, which does not list objects owned by the bootstrap superuser.
 const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Saves the keys that release 0.2 announced to the sinks. That release wrongly used deferrable keys too. The upgrade
-/// puts the saved keys back, so the stream later sees a difference and sends it as an ordinary key change.
+/// Saves the table keys that release 0.2 announced to the sinks. That release wrongly accepted deferrable keys too.
+/// The upgrade writes the saved keys into the recorded table descriptions. If a saved key differs from the table's
+/// correct key, the stream later sends the difference as an ordinary key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
     FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
 
-/// Takes a lock, because two streams of a tenant may start at once. The lock is on a catalog that tenants cannot lock,
-/// so they cannot block it.
+/// Begins a transaction and takes a lock, because two streams of a tenant may start at once. Tenants cannot lock this
+/// catalog, so they cannot block the transaction.
 const BEGIN: &str =
     "BEGIN; SET LOCAL lock_timeout = '3s'; LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE";
 /// The timeout is shorter than `deadlock_timeout`, so in a deadlock this session fails and the migration does not.
@@ -71,11 +74,11 @@ pub async fn install(
         (_, true) => format!("{NOTE_KEYS_0_2}; {UNINSTALL_0_2}; {create}; {KEEP_KEYS_0_2};"),
         _ => format!("{CREATE_PUBLICATIONS}; {create};"),
     };
-    // The commit need not wait for the disk, because creating a slot or the next commit flushes the WAL.
+    // This commit need not wait for the disk. The WAL is flushed when a slot is created, or at the next commit.
     let script = format!("{script} SET synchronous_commit = off; COMMIT; SET lock_timeout = '3s'");
     sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut *session).await?;
 
-    // One table in each transaction, so that no migration can deadlock with this.
+    // Publish each table in its own transaction, so that this session cannot deadlock with a migration.
     for table in unfollowed(server, session, selection).await? {
         let follow = format!(
             "BEGIN; LOCK TABLE ONLY {} IN SHARE UPDATE EXCLUSIVE MODE; SELECT _reeve_agent.cdc_follow({}, false); COMMIT",
@@ -96,7 +99,7 @@ pub async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The latest description of each table that was written to the WAL. Call after [`install`].
+/// For each table, the latest description that was written to the WAL. Call after [`install`].
 pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     match polling::is_used(server) {
         true => polling::recorded(session).await,

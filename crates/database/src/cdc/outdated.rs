@@ -1,13 +1,15 @@
-//! Tracks outdated tables: those whose rows at the sink are wrong after a schema change, or after an edit of the
-//! stream's rules. A resend reads such tables again, and this module merges the result into the stream. It does no I/O.
+//! Tracks outdated tables. A table is outdated if a schema change, or an edit of the stream's rules, has made its rows
+//! at the sink wrong. A resend reads such tables again, and this module merges the result into the stream. The module
+//! does no I/O.
 //!
 //! ```text
 //! stream   ── other tables' changes go on; those of the outdated tables are held back ──┬─► all tables
 //! resend        snapshot at S ─► their changes since S, from a temporary slot ──────────┘
 //! ```
-//! A resend never overtakes the stream: an event is merged only once the stream has decoded its transaction too. So the
-//! stream sees any further schema change first, and cancels the resend. The resend ends when it has sent everything
-//! that the stream held back. Its events get IDs just below the stream's position, so that IDs keep rising.
+//! A resend never overtakes the stream: a resent event is merged only after the stream has decoded the same
+//! transaction. If the table's schema changes again, the stream therefore sees the change first, and cancels the
+//! resend. The resend ends when it has sent everything that the stream held back. Resent events get IDs just below the
+//! stream's position, so that IDs keep rising.
 //!
 //! None of this state is stored. Until the resend is complete, the stream's stored position stays before the schema
 //! change, and the registry keeps the rules from before the edit. After a crash, the stream therefore finds the same
@@ -40,7 +42,7 @@ pub struct Outdated<'a> {
     selection: &'a Selection,
     /// The pending edit, until the stream reaches its LSN.
     edit: Option<Edit<'a>>,
-    /// The edit's schema changes that did not fit into a batch yet.
+    /// The `schema_change` events that announce the edit and have not been added to a batch yet.
     announcements: VecDeque<Value>,
     /// The outdated tables, each with the reason.
     tables: BTreeMap<u32, String>,
@@ -84,7 +86,7 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Whether the changes of an included table must be held back.
+    /// Whether the changes to `table` must be held back. The table must be one that the stream selects.
     pub fn contains(&self, table: &Table) -> bool {
         let differs = |earlier: &Selection| !self.selection.continues(earlier, table);
         self.tables.contains_key(&table.id) || self.edit.iter().flat_map(|edit| edit.earlier).any(differs)
@@ -96,7 +98,8 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Records a schema change after `position`. `why` describes how it made the sink's rows wrong, if it did.
+    /// Records a schema change that happened after `position`. If the change made the sink's rows wrong, `why` gives
+    /// the reason.
     pub(super) fn note_change(&mut self, table: u32, is_streamed: bool, why: Option<&str>, position: u64) {
         self.resend.take_if(|resend| resend.tables.contains_key(&table));
         if !is_streamed {
@@ -133,7 +136,8 @@ impl<'a> Outdated<'a> {
         self.resend.is_some()
     }
 
-    /// Returns the tables to read, with the reasons. A table whose masking rules do not fit does not delay the others.
+    /// Starts a resend, and returns the tables to read, each with the reason why it is outdated. A table that does not
+    /// match its masking rules is left out, so that it does not delay the other tables.
     pub fn begin_resend(&mut self, catalog: &HashMap<u32, Table>) -> Result<BTreeMap<u32, String>, Error> {
         let (mut resend, mut unfit) = (Resend::default(), None);
         for table in self.tables.keys().filter_map(|id| catalog.get(id)) {
@@ -166,7 +170,7 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Whether the stream should stay at `position` until the resend has got there.
+    /// Whether the resend is so close to `position` that the stream should pause there until the resend catches up.
     pub(super) fn is_close(&self, position: u64) -> bool {
         let merged_to = self.resend.as_ref().map_or(0, |resend| resend.merged_to);
         merged_to > 0 && position.saturating_sub(merged_to) <= CLOSE_BYTES
@@ -226,8 +230,8 @@ impl<'a> Outdated<'a> {
         }
     }
 
-    /// Returns whether the resend is complete. It fills only half of a batch, leaving space for the other tables'
-    /// changes.
+    /// Copies the resend's events into `batch`, and returns whether the resend is complete. Copying stops when the
+    /// batch is half full, to leave space for changes to other tables.
     fn merge(&mut self, batch: &mut Batch, position: u64) -> bool {
         let Some(resend) = &mut self.resend else {
             return false;
@@ -254,7 +258,8 @@ impl<'a> Outdated<'a> {
 
     fn announce(&mut self, batch: &mut Batch, position: u64, event: &str, details: &Value) {
         self.number += 1;
-        // No commit has an odd LSN, so these IDs cannot collide with those of a transaction.
+        // WAL records are aligned, so `position - 1` is odd and no commit has that LSN. This ID therefore cannot
+        // collide with the ID of a transaction's event.
         let commit = self.origin.commit(position - 1, envelope::now(), None);
         batch.announce(&commit, self.number, event, details);
         (batch.position, batch.unfinished) = (position, None);

@@ -22,7 +22,7 @@ pub(crate) enum Message<'a> {
         /// Where the commit record ends.
         end_lsn: u64,
     },
-    /// Comes before a table's first change, and again after it was altered.
+    /// Describes a table. It comes before the table's first change, and again after the table is altered.
     Relation(Relation),
     Insert {
         relation: u32,
@@ -40,7 +40,7 @@ pub(crate) enum Message<'a> {
         old: Tuple<'a>,
     },
     Truncate(Vec<u32>),
-    /// A marker, which claims that the `polling` journal has a change of this table.
+    /// A marker, which claims that the `polling` journal has recorded a schema change of this table.
     Marker(u32),
     /// An origin, a type's name, or another logical decoding message.
     Other,
@@ -66,7 +66,7 @@ pub(crate) struct Column {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tuple<'a> {
-    /// `None`: NULL, or unchanged.
+    /// A value is `None` if it is NULL or is listed in `unchanged`.
     pub values: Vec<Option<&'a str>>,
     /// The positions of TOAST values that an update did not change. The WAL does not hold them.
     pub unchanged: Vec<usize>,
@@ -81,7 +81,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
             xid: input.u32()?,
         },
         b'C' => {
-            // The flags, and where the record begins.
+            // Skip the flags and the LSN at which the commit record begins.
             input.take(9)?;
             Message::Commit { end_lsn: input.u64()? }
         }
@@ -106,7 +106,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message<'_>, Malformed> {
     })
 }
 
-/// What is left of a message.
+/// The unread bytes of a message.
 pub(super) struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -157,8 +157,8 @@ impl<'a> Input<'a> {
         (0..count).map(value).collect()
     }
 
-    /// The table's OID, if this logical decoding message is a valid marker. Invalid ones are not errors, because any
-    /// login can write a message with any content.
+    /// The table's OID, if this logical decoding message is a valid marker. An invalid marker is not an error, because
+    /// any login can write a message with any content.
     fn marker(&mut self) -> Option<u32> {
         let (is_transactional, _lsn) = (self.u8().ok()? == 1, self.u64().ok()?);
         let (prefix, length) = (self.name().ok()?, self.u32().ok()?);
@@ -180,7 +180,7 @@ impl<'a> Input<'a> {
                 name: self.name()?,
                 type_id: self.u32()?,
             });
-            // The type's modifier.
+            // Skip the type modifier.
             self.take(4)?;
         }
         Ok(relation)

@@ -8,13 +8,13 @@ use super::table::{Column, SchemaChange, Table};
 use crate::error::Error;
 use crate::mask::{self, Masker, TableMasker};
 
-/// How many tables a message names.
+/// The maximum number of tables that a message lists by name.
 const NAMED_MAX: usize = 5;
 
 /// Which tables a stream sends, and how it masks them.
 #[derive(Default)]
 pub struct Selection {
-    /// As `schema.table`. Empty: all.
+    /// The selected tables, as `schema.table`. An empty set selects all tables.
     names: BTreeSet<String>,
     masker: Option<Masker>,
 }
@@ -29,8 +29,8 @@ impl Selection {
         self.masker.is_some()
     }
 
-    /// Whether the table is selected. This includes a table that cannot be streamed, so that the consumer is told about
-    /// it.
+    /// Whether the table is selected. A table that cannot be streamed can still be selected, so that the consumer
+    /// receives its description.
     pub fn includes(&self, table: &Table) -> bool {
         let root = table.root();
         let without_columns = |masker: &Masker| masker.table(&root.schema, &root.table, &[]).ok();
@@ -64,7 +64,7 @@ impl Selection {
             |column: &&mask::Column| masker.shows_more((&own, &column.name), (&parent, &column.name));
         if let Some(mask::Column { name, .. }) = columns.iter().find(is_exposed) {
             return Err(unfit(format!(
-                "{own} is a partition, and the rule for {parent}.{name} would show what its own rule hides"
+                "{own} is a partition, and the rule for {parent}.{name} would show what the partition's rule hides"
             )));
         }
         let masker = masker.table(&root.schema, &root.table, &columns);
@@ -74,15 +74,15 @@ impl Selection {
         let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
         match (0..columns.len()).filter(|position| is_key(*position)).find(needs_more) {
             Some(position) => Err(unfit(format!(
-                "{root}.{} is in the key, and is shifted by a column that is not",
+                "{root}.{} is a key column, but its shift depends on a column outside the key",
                 columns[position].name
             ))),
             None => Ok(Some(masker)),
         }
     }
 
-    /// Fails if a rename would unmask a column. Rules match by name, so the rule for the new name must not show more
-    /// than the rule for any former name.
+    /// Fails if a rename would unmask a column. Rules match by name, so a renamed column gets another rule. That rule
+    /// must not reveal more than the rule for any of the column's former names.
     pub(super) fn check_new_names(&self, change: &SchemaChange) -> Result<(), Error> {
         let (Some(masker), Some(before), Some(after)) = (&self.masker, &change.before, &change.after) else {
             return Ok(());
@@ -111,7 +111,7 @@ impl Selection {
         Ok(())
     }
 
-    /// The names that match no table.
+    /// The selected names that match none of `tables`.
     pub fn missing<'t>(&self, tables: impl Iterator<Item = &'t Table>) -> Vec<&str> {
         if self.names.is_empty() {
             return Vec::new();
@@ -126,8 +126,8 @@ impl Selection {
         first_few(self.problems(tables).into_iter())
     }
 
-    /// Checks that the stream can send every requested table. For an edit, problems that `current` already has are
-    /// ignored.
+    /// Checks that the stream can send every requested table. When a stream is edited, `current` is its selection
+    /// before the edit, and problems that already exist in `current` are ignored.
     pub fn check(&self, tables: &[Table], current: Option<&Selection>) -> Result<(), Error> {
         let known = current.map(|current| current.problems(tables.iter()));
         let mut problems = self.problems(tables.iter());
@@ -154,7 +154,7 @@ impl Selection {
     }
 }
 
-/// Lists the first few items, and counts the rest. `None`: there are none.
+/// Lists the first few items, and counts the rest. Returns `None` if there are no items.
 pub(super) fn first_few(mut items: impl ExactSizeIterator<Item = String>) -> Option<String> {
     let mut named: Vec<String> = items.by_ref().take(NAMED_MAX).collect();
     if items.len() > 0 {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_first_few_tables_and_an_edit_checks_only_new_ones() {
+    fn the_error_lists_the_first_few_tables_and_omits_problems_from_before_an_edit() {
         let error = named(1..=7).check(&[], None).unwrap_err().to_string();
         assert!(error.contains("public.t5 (there is no such table), and 2 more;"), "{error}");
         let error = named(1..=7).check(&[], Some(&named(1..=6))).unwrap_err();

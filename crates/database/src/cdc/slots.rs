@@ -10,9 +10,10 @@ use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// How the names of streams' slots begin.
+/// The prefix of every stream's slot name.
 pub const PREFIX: &str = "reeve_cdc_";
-/// The most streams that run on one server. PostgreSQL has more slots and WAL senders, for standbys and backups.
+/// The maximum number of streams on one server. PostgreSQL is configured with more slots and WAL senders than this,
+/// because standbys and backups need some too.
 pub const STREAMS_MAX: usize = 100;
 
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +23,8 @@ const IN_USE: &str = "55006";
 /// The most WAL that a stream's slot may hold. On a server that the agent runs, PostgreSQL enforces the same limit.
 const WAL_BYTES_MAX: i64 = 4 << 30;
 
-/// A slot in another database belongs to another program or cluster, whatever its name.
+/// Selects only the slots in Reeve's databases. A slot in any other database belongs to another program or cluster,
+/// whatever its name.
 const OURS: &str = "FROM pg_replication_slots WHERE datoid IN {our_databases} AND";
 const OF_STREAMS: &str = "slot_name ~ '^reeve_cdc_[0-9a-z]{12}_[0-9]+$'";
 
@@ -30,7 +32,7 @@ const OF_STREAMS: &str = "slot_name ~ '^reeve_cdc_[0-9a-z]{12}_[0-9]+$'";
 pub struct Slot {
     pub name: String,
     pub database: String,
-    /// It sends the transactions that commit at or after this LSN.
+    /// Decoding from this slot starts with the transactions that commit at or after this LSN.
     pub confirmed: u64,
 }
 
@@ -54,7 +56,7 @@ pub async fn list(server: &Server) -> Result<Vec<Slot>, Error> {
     Ok(rows.into_iter().map(slot).collect())
 }
 
-/// The names of the streams' slots that hold more WAL than they may.
+/// The names of the streams' slots that retain more WAL than the limit allows.
 pub async fn too_far_behind(server: &Server) -> Result<Vec<String>, Error> {
     let query =
         format!("SELECT slot_name::text {OURS} {OF_STREAMS} AND pg_current_wal_lsn() - restart_lsn > $1");
@@ -62,7 +64,8 @@ pub async fn too_far_behind(server: &Server) -> Result<Vec<String>, Error> {
     Ok(query.fetch_all(server).await?)
 }
 
-/// Fails if the server's settings do not allow a new stream. It is for servers whose settings the agent cannot change.
+/// Fails if the server's settings do not allow a new stream. This check is for servers whose settings the agent cannot
+/// change.
 pub async fn check_server(server: &Server) -> Result<(), Error> {
     let query = "SELECT current_setting('wal_level') = 'logical', \
         current_setting('max_replication_slots')::integer - (SELECT count(*) FROM pg_replication_slots), \
@@ -87,7 +90,7 @@ pub async fn check_server(server: &Server) -> Result<(), Error> {
     Err(Error::permanent("SERVER_SETTINGS", why))
 }
 
-/// Drops the streams' slots of one database, or of all.
+/// Drops the slots of all streams in `database`. With `None`, it drops them in every database.
 pub async fn drop_all(server: &Server, database: Option<&str>) -> Result<(), Error> {
     let mut slots = list(server).await?;
     slots.retain(|slot| database.is_none_or(|database| slot.database == database));
@@ -98,7 +101,7 @@ pub async fn drop_all(server: &Server, database: Option<&str>) -> Result<(), Err
     Ok(())
 }
 
-/// Drops a slot if it exists, and ends the session that uses it. Returns whether it existed.
+/// Ends the session that uses a slot, and drops the slot. Returns whether the slot existed.
 pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
     server.capabilities().require(Capability::Replication, "dropping a slot")?;
     let drop = format!("SELECT pg_drop_replication_slot(slot_name) {OURS} slot_name = $1");
@@ -113,7 +116,7 @@ pub async fn remove(server: &Server, name: &str) -> Result<bool, Error> {
     }
 }
 
-/// Ends the session that uses a slot, and waits until it is gone.
+/// Ends the session that uses a slot, and waits until that session is gone.
 pub async fn release(server: &Server, name: &str) -> Result<(), Error> {
     let end = format!("SELECT pg_terminate_backend(active_pid, 2000) {OURS} slot_name = $1");
     sqlx::query(server.fill(&end)).bind(name).execute(server).await?;

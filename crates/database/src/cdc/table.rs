@@ -22,12 +22,12 @@ pub struct Table {
     /// The tables that it inherits from, directly or not. Empty for a partition.
     #[serde(default)]
     pub inherits: Vec<Name>,
-    /// Empty: rows are identified by all their columns.
+    /// The names of the key's columns. If empty, rows are identified by all their columns.
     pub key: Vec<String>,
     /// The columns, excluding generated ones, which are never sent.
     pub columns: Vec<Column>,
     pub generated: Vec<String>,
-    /// Why its changes cannot be streamed.
+    /// Why the table's changes cannot be streamed. `None` if they can.
     pub problem: Option<String>,
 }
 
@@ -54,14 +54,15 @@ pub struct Column {
 pub(super) struct SchemaChange {
     pub before: Option<Table>,
     pub after: Option<Table>,
-    /// Its values may have changed.
+    /// The values in the table's rows may have changed.
     pub is_rewritten: bool,
-    /// The stream may lack some of its changes.
+    /// The stream may have missed some of the table's row changes.
     #[serde(default)]
     pub is_incomplete: bool,
-    /// It has no rows afterwards.
+    /// The table has no rows after the change.
     pub is_empty: bool,
-    /// The columns' former names, each as the column's number, `schema.table` and name. Release 0.2 sent none.
+    /// The columns' former names. Each entry is a column's number, its former `schema.table`, and its former name.
+    /// Release 0.2 did not send this field.
     #[serde(default)]
     pub former_names: Vec<(u16, String, String)>,
 }
@@ -71,7 +72,8 @@ pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, E
     describe_where(session, "true").await
 }
 
-/// The tables that match a condition on the row `described` of `tables.sql`.
+/// The tables that match `condition`. In the SQL of `condition`, `described` is the table's row in the result of
+/// `tables.sql`.
 pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) -> Result<Vec<Table>, Error> {
     // Without `OFFSET`, PostgreSQL would rebuild the description for each reference to it.
     let query = format!(
@@ -83,7 +85,7 @@ pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) 
 }
 
 impl Name {
-    /// For SQL.
+    /// The quoted name, including the schema, for use in SQL.
     pub fn quoted(&self) -> String {
         format!("{}.{}", quoted(&self.schema), quoted(&self.table))
     }
@@ -96,7 +98,7 @@ impl std::fmt::Display for Name {
 }
 
 impl Table {
-    /// As events show it.
+    /// The table's description, as it appears in events.
     pub fn to_json(&self) -> Value {
         let column = |column: &Column| json!({"name": column.name, "type": column.type_name});
         json!({
@@ -111,21 +113,22 @@ impl Table {
         })
     }
 
-    /// The names that select it.
+    /// The names by which a stream can select this table: its own name, its partition root, and the tables that it
+    /// inherits from.
     pub fn names(&self) -> impl Iterator<Item = String> {
         let names = self.partition_of.iter().chain(&self.inherits).chain([&self.name]);
         names.map(Name::to_string)
     }
 
-    /// The name that masking rules know it by.
+    /// The name that masking rules use for this table. For a partition, that is the name of its root.
     pub fn root(&self) -> &Name {
         self.partition_of.as_ref().unwrap_or(&self.name)
     }
 }
 
 impl SchemaChange {
-    /// How the change made the consumer's rows wrong, if it did. `before` and `after` are set if the table is streamed
-    /// before and after the change, respectively.
+    /// If the change made the consumer's rows wrong, returns the reason. `before` is set if the table was streamed
+    /// before the change, and `after` is set if it is streamed afterwards.
     pub(super) fn harm(&self, before: Option<&Table>, after: Option<&Table>) -> Option<&'static str> {
         match (before, after) {
             (None, None) => None,

@@ -5,7 +5,8 @@ use std::io::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Everything that decides how PostgreSQL prints a value. The snapshot and the replication session both set it.
+/// All settings that affect how PostgreSQL prints a value. Both the snapshot session and the replication session use
+/// them.
 pub const SETTINGS: [(&str, &str); 9] = [
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO, MDY"),
@@ -41,7 +42,7 @@ enum Kind {
 }
 
 impl Encoding {
-    /// From a type's name as `format_type` prints it.
+    /// Chooses the encoding for a type. `type_name` is the name that `format_type` prints.
     pub(super) fn of(type_name: &str) -> Encoding {
         let element = type_name.strip_suffix("[]");
         let name = element.unwrap_or(type_name);
@@ -59,7 +60,7 @@ impl Encoding {
         };
         Encoding {
             kind,
-            // Boxes are separated by semicolons.
+            // A `box[]` separates its elements with semicolons instead of commas, so it is written as plain text.
             is_array: element.is_some_and(|element| element != "box"),
         }
     }
@@ -83,7 +84,7 @@ pub(super) fn string(text: &str, out: &mut Vec<u8>) {
     let _ = serde_json::to_writer(out, text);
 }
 
-/// Returns `None` if it wrote nothing.
+/// Writes a value that is not an array. Returns `None`, and writes nothing, if the text cannot be converted.
 fn scalar(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
     match kind {
         Kind::Text => string(text, out),
@@ -114,7 +115,8 @@ fn scalar(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Whether the text is a valid JSON number. A masking rule's constant can be any text.
+/// Whether the text is a valid JSON number. Even a numeric column needs this check, because a masking rule can replace
+/// its value with any text.
 fn is_number(text: &str) -> bool {
     text.ends_with(|c: char| c.is_ascii_digit())
         && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
@@ -129,11 +131,12 @@ fn three_numbers(text: &str, separator: char) -> Option<[i128; 3]> {
     Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
-/// Days since 1970 in the proleptic Gregorian calendar. PostgreSQL's years go far beyond those of `jiff`.
+/// Days since 1970 in the proleptic Gregorian calendar. This does not use `jiff`, because PostgreSQL supports a much
+/// wider range of years.
 fn days(date: &str, is_bc: bool) -> Option<i128> {
     let [year, month, day] = three_numbers(date, '-')?;
     let year = if is_bc { 1 - year } else { year };
-    // Years that begin in March have their leap day last.
+    // Count years from March, so that a leap day is the last day of its year.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
     Some(year * 365 + leap_days + (153 * month + 2) / 5 + day - 719_469)

@@ -1,7 +1,8 @@
-//! The SQL that keeps a database unchanged while a move copies it, and detects the changes that it cannot prevent.
+//! Builds the SQL that freezes a database while a move copies it. A freeze prevents most changes, and detects the rest.
 //!
 //! Triggers refuse DDL and changes of rows. No trigger fires for `nextval`, `setval` or
-//! `EXPLAIN ANALYZE CREATE TABLE … AS`, so the freeze records what those can change, and the move compares it later.
+//! `EXPLAIN ANALYZE CREATE TABLE … AS`. The freeze therefore records the sequences' values and the list of relations,
+//! and the move later checks that they have not changed.
 
 use sqlx::PgConnection;
 
@@ -10,7 +11,8 @@ use crate::error::Error;
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
-/// The comment on a frozen login. It makes the isolation check accept the login's read-only default.
+/// The comment on a frozen login's role. The isolation check accepts `default_transaction_read_only` on a role that
+/// has this comment.
 pub const FROZEN: &str = "reeve: read-only for a move";
 
 /// The prefix of the freeze's objects in the agent's schema.
@@ -31,8 +33,9 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
 END $reeve$";
 
 const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// Keeps only the relations that release 0.2 recorded, in a comment, when it froze the database. Sequences' current
-/// values are kept too: that release blocked sequence changes, so the values still match the dump.
+/// When release 0.2 froze a database, it listed the relations in a comment. This statement removes every other
+/// relation from the new freeze's record. The sequences' current values stay in the record. They still match the dump,
+/// because release 0.2 blocked sequence changes.
 const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
     AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \
@@ -48,16 +51,16 @@ pub fn refuse_ddl(server: &Server) -> Result<Statement, Error> {
     Ok(agent_schema::create(PREFIX, &server.fill(INSTALL).0))
 }
 
-/// The second half of a freeze. Run it once no earlier transaction can still add a table. It waits for the writers of
-/// each table and sequence.
+/// The second half of a freeze. Run it only after all earlier transactions that could add a table have ended. It waits
+/// for any transaction that is writing to a table or sequence.
 pub fn refuse_writes() -> Statement {
     let events = "INSERT OR UPDATE OR DELETE OR TRUNCATE";
     let triggers = agent_schema::add_triggers(agent_schema::FREEZE_TRIGGER, events, "'r', 'p'");
     format!("{triggers}; {RECORD}")
 }
 
-/// Removes a freeze of this or an earlier release, if there is one. Release 0.2 also changed `nextval` and `setval` in
-/// `pg_proc`, which the caller must put back in the same transaction.
+/// Removes any freeze that this or an earlier release has installed. Release 0.2 also changed the rows of `nextval`
+/// and `setval` in `pg_proc`. The caller must restore those rows in the same transaction.
 pub fn remove() -> Statement {
     format!("{}; {ALLOW_SEQUENCES}; {REMOVE_0_2}", agent_schema::remove(PREFIX))
 }
@@ -67,7 +70,8 @@ pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
     Ok(sqlx::query_scalar(IS_OF_0_2).fetch_one(session).await?)
 }
 
-/// Replaces a freeze of release 0.2, and keeps what it recorded. The caller must restore `pg_proc` as for [`remove`].
+/// Replaces a freeze that release 0.2 installed, and keeps the old freeze's list of relations. The caller must restore
+/// `pg_proc` as for [`remove`].
 pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
     let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
     Ok(format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"))

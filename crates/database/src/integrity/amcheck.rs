@@ -3,8 +3,8 @@
 //! The extension is not installed. Its two functions are declared in `pg_temp`, in a transaction that is rolled back,
 //! so no other session, dump or standby ever sees them.
 //!
-//! No tenant code may run here. So an index with an expression or a predicate is checked only for its own order, and is
-//! not compared with its table.
+//! No tenant code may run here. An index with an expression or a predicate is therefore not compared with its table,
+//! because the comparison would evaluate that expression or predicate. Only the order of its entries is checked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// One statement checks this much of a table. An index cannot be checked in parts.
+/// One statement checks this many pages of a table. An index cannot be checked in parts.
 const RANGE_PAGES: i64 = 4_096;
 /// A transaction ends after checking this many bytes, and the check then pauses.
 const BATCH_BYTES: u64 = 128 << 20;
@@ -34,8 +34,8 @@ const BEGIN: &str = "BEGIN READ WRITE; SET LOCAL statement_timeout = 0; SET LOCA
     CREATE FUNCTION pg_temp.verify_heapam(regclass, boolean, boolean, text, bigint, bigint,
         OUT blkno bigint, OUT offnum integer, OUT attnum integer, OUT msg text) RETURNS SETOF record
         AS '$libdir/amcheck', 'verify_heapam' LANGUAGE C";
-/// For each table and valid B-tree index: whether it is an index, whether it is checked against its table, and the
-/// bytes that the check reads.
+/// Returns a row for each table and each valid B-tree index. The columns are: the OID, whether the relation is an
+/// index, whether that index is compared with its table, and how many bytes the check reads.
 const TARGETS: &str = "
     SELECT c.oid::bigint, c.relkind = 'i', plain, coalesce(pg_relation_size(c.oid), 0)
         + CASE WHEN plain THEN coalesce(pg_relation_size(i.indrelid), 0) ELSE 0 END
@@ -44,7 +44,7 @@ const TARGETS: &str = "
             AND i.indrelid::bigint = ANY ($1) AS plain) AS p
     WHERE c.oid::bigint = ANY ($1) AND (c.relkind IN ('r', 'm', 't') AND a.amname = 'heap'
         OR c.relkind = 'i' AND a.amname = 'btree' AND i.indisvalid AND i.indisready)";
-/// It raises an error for a damaged index.
+/// Returns false for an intact index, and raises an error for a damaged one.
 const CHECK_INDEX: &str = "SELECT false FROM pg_temp.bt_index_check($1::oid::regclass, $2)";
 /// TOAST pointers are not followed, because PostgreSQL may crash on a damaged one.
 const CHECK_TABLE: &str =
@@ -144,7 +144,8 @@ async fn parts<'a>(
     Ok(parts)
 }
 
-/// Checks and removes the first parts, in a transaction that the caller rolls back.
+/// Checks parts from the front of the queue, and removes each one that is done. This begins a transaction, which the
+/// caller must roll back.
 async fn batch(
     session: &mut PgConnection,
     parts: &mut VecDeque<Part<'_>>,
@@ -190,8 +191,8 @@ async fn batch(
     Ok(())
 }
 
-/// Whether a check's error means that the relation is damaged. False if the relation was only dropped or has shrunk
-/// meanwhile. An unrelated error is returned as `Err`.
+/// Whether a check's error means that the relation is damaged. Returns false if the check failed because the relation
+/// was dropped or has shrunk in the meantime. An unrelated error is returned as `Err`.
 async fn is_caused_by_damage(
     session: &mut PgConnection,
     relation: &Relation,

@@ -24,7 +24,7 @@ const RELATIONS: &str = "
 /// A table, index or sequence that has files.
 pub struct Relation {
     pub oid: i64,
-    /// With its kind, such as `index public.note_pkey`.
+    /// The relation's kind and name, such as `index public.note_pkey`.
     pub name: String,
     pub path: String,
     pub is_logged: bool,
@@ -45,7 +45,7 @@ pub async fn list(server: &Server, database: &str) -> Result<Vec<Relation>, Erro
     Ok(relations.collect())
 }
 
-/// Pauses for the time that `bytes` take at the rate `bytes_per_s`.
+/// Sleeps for as long as it would take to read `bytes` at the rate `bytes_per_s`.
 pub async fn throttle(bytes: u64, bytes_per_s: u64) {
     sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)).await;
 }

@@ -1,4 +1,4 @@
-//! Logs in with a tenant's password to a database that must refuse it.
+//! Tries to log in with a tenant's password to a database that the tenant must not be able to reach.
 
 use sqlx::Connection;
 
@@ -6,7 +6,8 @@ use crate::error::{Error, sqlstate_of};
 use crate::server::settings::SessionSettings;
 use crate::server::{PROBE, Server, connect};
 
-/// The SQLSTATE with which the server refused the login. `None`: it was admitted, and the session is closed unused.
+/// Returns the SQLSTATE with which the server refused the login. If the login succeeds, this closes the session at
+/// once and returns `None`.
 pub async fn refusal(
     server: &Server,
     role: &str,

@@ -14,9 +14,10 @@ use crate::server::{Server, Statement};
 /// `$1`: allowed extensions. `$2`: the prefix of streams' publications. `$3`: the server is shared. Objects with an OID
 /// below 16384 are built in.
 ///
-/// On a shared server, the hosting provider's objects are skipped. An object counts as the provider's if the account
-/// cannot change it, or if it is older than the database and so came from `template0`. The exception is an extension
-/// that was created after the database. It is checked whatever its owner, because some providers own every extension.
+/// On a shared server, the hosting provider's objects are skipped. An object belongs to the provider if the admin
+/// account cannot change it. It also belongs to the provider if it is older than the database, which means that it
+/// came from `template0`. However, an extension that is newer than the database is always checked, because some
+/// providers own every extension, whoever created it.
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
@@ -109,11 +110,11 @@ macro_rules! added_rights {
 }
 
 const SYSTEM: &str = added_rights!("%s: %s to %s", "s.what", "g.privilege_type");
-/// A query for the statements that revoke the privileges that [`SYSTEM`] finds. PostgreSQL quotes the names.
+/// Returns a `REVOKE` statement for each privilege that [`SYSTEM`] finds. PostgreSQL quotes the names.
 const REVOKE: &str =
     added_rights!("REVOKE %s%s ON %s FROM %s CASCADE", "g.privilege_type", "s.part", "s.thing");
 
-/// Checks inside one of a tenant's databases. The search path holds nothing of the tenant's.
+/// Runs the check inside one of a tenant's databases. None of the tenant's schemas is on the session's search path.
 pub async fn check(
     server: &Server,
     allowed: &AllowedObjects,

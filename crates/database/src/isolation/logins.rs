@@ -1,5 +1,5 @@
-//! Checks the isolation rules F10 and F11: compares which roles can log in, and their passwords, with what the agent
-//! set.
+//! Checks the isolation rules F10 and F11: only the roles that the agent enabled can log in, and they have the
+//! passwords that the agent set.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub struct Checked {
     pub not_checked: Option<String>,
 }
 
-/// One role as PostgreSQL has it.
+/// One role's state in PostgreSQL's catalog.
 struct Role {
     tenant: TenantId,
     name: String,
@@ -39,8 +39,9 @@ struct Role {
     sum: String,
 }
 
-/// `wanted` maps each login to the expected checksum of its verifier. The caller must read it before this call. If an
-/// operation changes a tenant's passwords in between, the caller must discard that tenant's findings.
+/// Compares the tenants' roles with `wanted`, which maps each login to the expected checksum of its verifier. An
+/// operation may change a tenant's passwords after the caller has read `wanted`. The caller must then discard that
+/// tenant's findings.
 pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,
@@ -68,8 +69,8 @@ pub async fn check(
     Ok(Checked { findings: findings.collect(), not_checked: (!is_password_known).then(not_checked) })
 }
 
-/// The findings for a role whose verifier should have the checksum `wanted`. `None` means that the role should not log
-/// in. An empty string means that it should, but the checksum is unknown.
+/// The findings for one role. `wanted` is the expected checksum of the role's verifier, or `None` if the role should
+/// not be able to log in. An empty string means that the role should be able to log in, but the checksum is unknown.
 fn check_role(role: &Role, wanted: Option<&str>) -> Vec<ObservedFinding> {
     let odd =
         |rule, why: &str| found(rule, Some(role.tenant.clone()), format!("role {}: {why}", role.name), "");
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_from_what_was_set_is_a_finding() {
+    fn each_difference_from_the_expected_role_is_a_finding() {
         assert!(codes(role(), Some("5e")).is_empty());
         assert_eq!(codes(role(), Some("other")), ["F11"]);
         assert_eq!(codes(role(), None), ["F10", "F10"]);

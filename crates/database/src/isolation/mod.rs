@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::identifiers::{Ident, RoleSuffix};
 use crate::server::Server;
 
-/// What a server may hold in addition to what Reeve created.
+/// The objects that may exist on a server although Reeve did not create them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedObjects {
     /// The operator's own roles, which are not checked.
@@ -32,7 +32,7 @@ pub struct AllowedObjects {
 }
 
 impl AllowedObjects {
-    /// Whether the operator allows a role or a database that has one of this tenant's names.
+    /// Whether an allowed role or database has the same name as one of this tenant's roles or as its database.
     pub fn names(&self, tenant: &TenantId) -> bool {
         let mut roles = RoleSuffix::ALL.iter().map(|ending| Ident::role(tenant, *ending));
         let its_own = Ident::of(tenant);
@@ -41,7 +41,7 @@ impl AllowedObjects {
         is_database || is_role(&its_own) || roles.any(|role| is_role(&role))
     }
 
-    /// All roles that may exist without being a tenant's.
+    /// All roles that may exist although they belong to no tenant.
     pub fn all_roles(&self, server: &Server) -> Vec<String> {
         [server.connector().account.clone()]
             .into_iter()
@@ -51,10 +51,10 @@ impl AllowedObjects {
     }
 }
 
-/// The tenants that a check covers. It always covers the server-wide rules too.
+/// The tenants that a check covers. Every check also covers the server-wide rules.
 #[derive(Clone, Copy, Debug)]
 pub enum CheckTarget<'a> {
-    /// Every tenant on the server. The set has those that the registry has placed here.
+    /// Every tenant on the server. The set contains the tenants that the registry has placed on this server.
     All(&'a BTreeSet<TenantId>),
     One(&'a TenantId),
 }
@@ -67,7 +67,7 @@ impl CheckTarget<'_> {
         }
     }
 
-    /// The one tenant, as a query's parameter.
+    /// The single tenant to check, as a query parameter. `None` if the check covers all tenants.
     pub fn only(&self) -> Option<String> {
         match self {
             CheckTarget::All(_) => None,
@@ -75,7 +75,7 @@ impl CheckTarget<'_> {
         }
     }
 
-    /// The tenants that belong here, as a query's parameter.
+    /// The tenants that are expected on this server, as a query parameter.
     fn known(&self) -> Vec<String> {
         match self {
             CheckTarget::All(known) => known.iter().map(ToString::to_string).collect(),
@@ -84,8 +84,8 @@ impl CheckTarget<'_> {
     }
 }
 
-/// The statistics of shared catalogs are often out of date. If the planner assumes that they are empty, it scans all
-/// roles for each membership, which takes seconds with a thousand tenants.
+/// The statistics of shared catalogs are often out of date, so the planner may assume that the catalogs are empty. It
+/// then chooses a nested loop that scans all roles for each membership. That takes seconds with a thousand tenants.
 const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
 /// Opens a new session for the checks. An older session may still show a setting's former value, and so hide a
@@ -96,8 +96,8 @@ pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
     Ok(session)
 }
 
-/// Builds a finding. A tenant may have chosen the names in it, so its texts are truncated and control characters are
-/// replaced.
+/// Builds a finding. `subject` and `detail` may contain names that a tenant chose, so both are truncated and their
+/// control characters are replaced.
 pub fn found(
     rule: Rule,
     tenant: Option<TenantId>,

@@ -9,7 +9,8 @@ use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// A role's tenant, by its name. Only Reeve creates roles, and it always names them this way.
+/// SQL that extracts the tenant's ID from a role's name. The name is reliable, because only Reeve creates roles and it
+/// always uses this pattern.
 macro_rules! tenant_of {
     ($role:literal) => {
         concat!(
@@ -19,7 +20,7 @@ macro_rules! tenant_of {
         )
     };
 }
-/// A database's tenant, also for a side database.
+/// SQL that extracts the tenant's ID from the name of a tenant's database or side database.
 macro_rules! tenant_in {
     ($database:literal) => {
         concat!("substring(", $database, "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')")
@@ -31,7 +32,7 @@ pub(super) use {tenant_in, tenant_of};
 /// so that one tenant's findings cannot crowd out another's. `$1`: allowed roles. `$2`: allowed databases. `$3`: the
 /// one tenant to check, or NULL for all.
 ///
-/// `roles` and `dbs` compute each name's tenant once, however many rows name it.
+/// The CTEs `roles` and `dbs` are materialized, so the tenant's ID is extracted only once for each role and database.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
@@ -124,8 +125,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Reference,
         check_query!(
-            // `pg_shdepend` is large: it has rows for every object of every tenant. A check of one tenant finds its
-            // rows by index. A check of all tenants reduces the rows to distinct ones before joining.
+            // `pg_shdepend` is large: it has rows for every object of every tenant. For one tenant, the query finds
+            // the rows by index. For all tenants, it removes duplicate rows before joining.
             "SELECT coalesce(b.tenant, r.tenant), format('database %s: an object in %s refers to role %s', b.name, s.classid::regclass, r.name)
              FROM (SELECT DISTINCT dbid, classid, refobjid FROM pg_shdepend
                 WHERE refclassid = 'pg_authid'::regclass AND ($3::text IS NULL
@@ -251,8 +252,8 @@ const UNKNOWN: &str = concat!(
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
 
-/// Fills in a query's placeholders. The admin account's membership in roles that it created is not a finding, but
-/// another role's membership in that account is.
+/// Fills in a query's placeholders. The admin account may be a member of the roles that it created, so such a
+/// membership is not a finding. A role that is a member of the admin account is still reported.
 fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     let unless_joined = match server.capabilities().has(Capability::ActAsAnyRole) {
         true => "",
@@ -275,8 +276,8 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     server.fill(&sql)
 }
 
-/// The queries for this server. A shared server keeps those about a tenant's own roles and database, limited to this
-/// cluster's tenants, and replaces the rest with those of `shared_server`.
+/// The queries for this server. A shared server uses only those queries of this module that check a tenant's own roles
+/// and database, and only for this cluster's tenants. The queries in `shared_server` replace the others.
 fn queries(server: &Server) -> Vec<(Rule, &'static str)> {
     if !server.is_shared() {
         return CHECK_QUERIES.into();
@@ -310,7 +311,7 @@ pub async fn plans(
     Ok(plans)
 }
 
-/// Runs every query of the shared catalogs, in a session from [`super::begin`].
+/// Runs all queries on the shared catalogs. `session` must come from [`super::begin`].
 pub async fn check(
     server: &Server,
     session: &mut PgConnection,

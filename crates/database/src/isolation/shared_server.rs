@@ -1,7 +1,8 @@
 //! The isolation queries for a shared server, where most roles and databases do not belong to Reeve.
 //!
-//! They find extra privileges of this cluster's tenants, and privileges that let an unprivileged foreign role into a
-//! tenant's database. An object that this cluster did not create is foreign even if it has a tenant's name.
+//! The queries find privileges that this cluster's tenants should not have. They also find privileges that let a
+//! foreign role, other than an administrator, into a tenant's database. A role or database is foreign if this cluster
+//! did not create it, even if it has a tenant's name.
 
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
@@ -11,16 +12,17 @@ use super::{AllowedObjects, found};
 use crate::error::Error;
 use crate::server::Server;
 
-/// Whether a row of `pg_roles` is an administrator, which can reach any database whatever Reeve revokes. The
-/// administrator roles of RDS and Azure are matched by name, because their attributes do not identify them.
+/// Whether a row of `pg_roles` is an administrator. An administrator can reach any database, no matter which
+/// privileges Reeve revokes. The administrator roles of RDS and Azure are matched by name, because their attributes do
+/// not identify them.
 macro_rules! is_administrator {
     () => {
         "(rolsuper OR rolcreaterole OR rolreplication OR rolname IN ('rds_superuser', 'azure_pg_admin'))"
     };
 }
 
-/// Builds a query with the same parameters and row order as those of `shared_catalogs`. Only Reeve's roles and
-/// databases have a `tenant`.
+/// Builds a query with the same parameters and row order as the queries in `shared_catalogs`. The column `tenant` is
+/// set only for Reeve's own roles and databases.
 macro_rules! check_query {
     ($($part:expr),* $(,)?) => {
         concat!(
@@ -149,7 +151,8 @@ const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg
     WHERE datallowconn AND oid NOT IN {our_databases} AND datname <> ALL ($1) \
     AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1 LIMIT 2000";
 
-/// The roles whose privileges and sessions are not findings: the allowed ones, and a shared server's administrators.
+/// The roles whose privileges and sessions are never reported as findings. These are the allowed roles and, on a
+/// shared server, the administrators.
 pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<Vec<String>, Error> {
     let mut roles = allowed.all_roles(server);
     if server.is_shared() {
@@ -160,7 +163,8 @@ pub async fn trusted_roles(server: &Server, allowed: &AllowedObjects) -> Result<
     Ok(roles)
 }
 
-/// F14: the foreign databases that every login, including the tenants' logins, may connect to.
+/// Checks the isolation rule F14. It finds foreign databases that are open to `PUBLIC`, and therefore to the tenants'
+/// logins.
 pub(super) async fn open_databases(
     server: &Server,
     session: &mut PgConnection,

@@ -1,11 +1,11 @@
-//! For the isolation rule F13: recognises the slots and other objects of registered change streams and of moves, so
-//! that they are not reported.
+//! Recognises the slots and other objects that belong to a registered change stream or to a move, so that the
+//! isolation rule F13 does not report them.
 //!
 //! A move's objects are accepted by name: only the admin account can create them, and the agent removes them when the
 //! move ends.
 //!
-//! A finding's subject is the text, built by the catalog queries, that names an object. The format of a subject must
-//! not change, because the finding's id is a hash of it.
+//! A finding's subject is the text that names the object. The catalog queries build this text. Its format must not
+//! change, because the finding's id is a hash of the subject.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,9 @@ use crate::cdc::slots::PREFIX;
 use crate::identifiers::tenant_of;
 use crate::online::source;
 
-/// The subjects for the objects that a tenant's streams share. A tenant cannot imitate them. It cannot create event
-/// triggers, and the subject for a publication that it owns ends in "is owned by …".
+/// The subjects for the objects that a tenant's streams share. A tenant cannot create an object with one of these
+/// subjects. It cannot create event triggers at all, and if it creates a publication, the subject ends in "is owned by
+/// …".
 const OBJECTS: [&str; 7] = [
     "publication reeve_cdc_tables",
     "publication reeve_cdc_inserts",
@@ -25,7 +26,8 @@ const OBJECTS: [&str; 7] = [
     "event trigger reeve_cdc_rewrite",
     "event trigger reeve_cdc_drop",
 ];
-/// The start of the subject for the streams' function. The admin account's name follows.
+/// The prefix of the subject for the streams' event trigger function. The rest of the subject is the admin account's
+/// name.
 const FUNCTIONS: [&str; 2] = [
     "function _reeve_agent.cdc_follow_ddl() runs as ",
     // The function of release 0.2. It is replaced when a stream next starts.
@@ -36,8 +38,8 @@ const FUNCTIONS: [&str; 2] = [
 pub struct Registered(pub Option<BTreeMap<String, String>>);
 
 impl Registered {
-    /// Merges the lists from before and after the catalogs were read, so that a stream that was created or removed
-    /// meanwhile is not a finding.
+    /// Merges two lists of streams: one taken before the catalogs were read, and one taken afterwards. This avoids a
+    /// finding for a stream that was created or removed in between.
     pub fn or_since(self, later: Registered) -> Registered {
         let both = self.0.zip(later.0);
         Registered(both.map(|(before, after)| before.into_iter().chain(after).collect()))
@@ -68,7 +70,8 @@ impl Registered {
     }
 }
 
-/// Whether a slot belongs to a move. Only the start is compared, because a move's temporary slots have a suffix.
+/// Whether a slot belongs to a move. Only the start of the name is compared, because a move's temporary slots have a
+/// suffix.
 fn is_of_move(slot: &str) -> bool {
     slot.get(..source::PREFIX.len() + 16).is_some_and(source::is_name)
 }
@@ -80,7 +83,8 @@ mod tests {
     #[test]
     fn only_a_registered_stream_in_its_own_database_is_accepted() {
         let known = Registered(Some([("reeve_cdc_a".to_owned(), "t_1".to_owned())].into()));
-        // `expected` is whether the subject is accepted with the registry's list, and before that list has arrived.
+        // `expected` has two results: whether the subject is accepted after the registry's list has arrived, and
+        // whether it is accepted before that.
         for (subject, database, expected) in [
             ("replication slot reeve_cdc_a: in database t_1", "", [true, true]),
             ("replication slot reeve_cdc_a_resend: in database t_1", "", [true, true]),

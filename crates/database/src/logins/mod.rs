@@ -1,4 +1,4 @@
-//! The roles of personal and read-only logins, which belong to one principal and expire.
+//! Manages the roles of personal and read-only logins. Each such login belongs to one principal, and expires.
 
 pub mod reader;
 pub mod roles;

@@ -1,6 +1,7 @@
 //! Sets up a tenant's reader role. The tenant's read-only logins inherit their privileges from it.
 //!
-//! `pg_read_all_data` would be simpler, but it can read every tenant's password verifiers in `pg_authid`.
+//! Granting `pg_read_all_data` would be simpler, but its members can read every tenant's password verifiers in
+//! `pg_authid`.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -17,31 +18,31 @@ use crate::server::{Server, Statement};
 const CAN_WRITE: &str = include_str!("reader_can_write.sql");
 const GUARD: &str = include_str!("reader_guard.sql");
 const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_reader')";
-/// The functions that the role `$1` can call with their owner's privileges.
+/// The `SECURITY DEFINER` functions that the role `$1` can call.
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
 /// Whether the role `$1` exists, and can connect if and only if the tenant's group role can.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
     = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
-/// The warning for a server on which the account cannot restrict read-only logins further: it can neither create event
-/// triggers nor revoke built-in functions.
+/// The warning for a server on which the admin account cannot fully restrict read-only logins. On such a server, the
+/// account can neither create event triggers nor revoke privileges on built-in functions.
 const UNGUARDED: &str = "this server cannot keep a read-only login from creating large objects or changing its own \
     default privileges; the login still cannot change the tenant's tables";
 
 /// Whether read-only logins can be admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// With a warning, which may be empty.
+    /// The logins can be admitted. The string is a warning, and may be empty.
     Ready(String),
-    /// The reader role lacks privileges, which cannot be granted while a step changes the database.
+    /// The reader role lacks some privileges. They cannot be granted yet, because a step is changing the database.
     Waiting,
     /// The reader role has this privilege, which could change data.
     CanWrite(String),
 }
 
-/// The statements that create the reader role and grant it what it lacks. `session` is an admin session in the tenant's
-/// database.
+/// The statements that create the reader role and grant its missing privileges. `session` is an admin session in the
+/// tenant's database.
 ///
 /// `is_busy` means that an operation is changing the database, so nothing may be granted now. The result is then an
 /// empty list if the role is already usable, and `None` if it is not.
@@ -74,7 +75,8 @@ pub async fn setup(
                 ),
             ]);
         } else if !has_role {
-            // Run this separately from the statements: it must not overlap with a change of the tenant's admission.
+            // Create the role here instead of in the returned statements. Its creation must not overlap with a grant
+            // or revocation of the tenant's CONNECT privilege.
             create_reader(server, tenant).await?;
         }
         statements.push(grant_statement());
@@ -83,7 +85,7 @@ pub async fn setup(
     Ok(Some(statements))
 }
 
-/// Checks that the role cannot write.
+/// Checks that the reader role cannot write.
 pub async fn readiness(session: &mut PgConnection, tenant: &TenantId) -> Result<Readiness, Error> {
     let reader = Ident::reader(tenant);
     if let Some(privilege) = write_privilege(session, &reader).await? {

@@ -11,27 +11,27 @@ use crate::roles::{create_if_missing, disown, expiring, joined, log_every_statem
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// The name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
+/// Returns each role's name, whether it can log in, its verifier, its expiry in milliseconds, and its connection limit.
 const ROLES: &str = "SELECT rolname::text, rolcanlogin, coalesce(rolpassword, ''), \
         CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000)::int8 ELSE 0 END, rolconnlimit \
     FROM {roles} WHERE rolname ~ '^t_[0-9a-f]{12}_r[ow][0-9a-f]{12}$' AND oid IN {our_roles}";
 const HAS_DEPENDENTS: &str = "2BP01";
 
-/// A login's role as PostgreSQL has it.
+/// The state of a login's role in PostgreSQL's catalog.
 pub struct Role {
     pub name: Ident,
     pub tenant: TenantId,
     pub access: Access,
     pub can_log_in: bool,
-    /// `None`: the account cannot read it.
+    /// The password verifier. `None` if the admin account cannot read verifiers.
     verifier: Option<String>,
     expires_ms: i64,
     connection_limit: i32,
 }
 
 impl Role {
-    /// Whether the role is as wanted. A session can change its own role's password, so the password is compared too if
-    /// the account can read it; see [`warning`].
+    /// Whether the role matches `wanted`. The password is compared too, because a session can change its own role's
+    /// password. That comparison is skipped if the admin account cannot read verifiers; see [`warning`].
     pub fn matches(&self, wanted: &Wanted) -> bool {
         self.can_log_in
             && self.verifier.as_ref().is_none_or(|verifier| *verifier == wanted.verifier)
@@ -100,8 +100,8 @@ pub async fn enable(server: &Server, wanted: &Wanted) -> Result<(), Error> {
         statements.extend(log_every_statement(role.as_str()));
     }
     if wanted.access == Access::ReadOnly && server.capabilities().has(Capability::BuiltInPrivileges) {
-        // A database that allows large objects turns their privilege checks off. Turn them back on for this login, or
-        // it could write large objects.
+        // In a database that allows large objects, the privilege checks on large objects are off. Turn the checks
+        // back on for this login. Otherwise it could write large objects.
         statements.push(format!("ALTER ROLE {name} SET lo_compat_privileges = off"));
     }
     server.execute_ending_blockers("postgres", &statements).await

@@ -1,4 +1,5 @@
-//! Freezes the tables of a tenant's database that the tenant does not own, so that the database's age can fall.
+//! Runs `VACUUM FREEZE` on the tables in a tenant's database that the tenant does not own. The database's transaction
+//! ID age falls only when these tables are frozen too.
 //!
 //! These are the system catalogs, and the tables of extensions and of the agent. The admin account vacuums them. That
 //! is safe because a tenant cannot create indexes on these tables, so the vacuum runs none of the tenant's functions.
@@ -9,22 +10,23 @@ use super::{Maintenance, Summary, explained};
 use crate::error::Error;
 use crate::identifiers::ours;
 
-/// The tables, each with whether the account may vacuum it.
+/// Returns each table's name, and whether the admin account may vacuum it.
 const TABLES: &str = "SELECT format('%I.%I', n.nspname, c.relname), \
         pg_has_role(c.relowner, 'USAGE') OR NOT c.relisshared AND pg_has_role(d.datdba, 'USAGE') \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_database d ON d.datname = current_database() \
     WHERE c.relkind IN ('r', 'm') AND c.relpersistence <> 't' \
         AND NOT starts_with(pg_get_userbyid(c.relowner), current_database())";
 const AGE: &str = "SELECT age(datfrozenxid) FROM pg_database WHERE datname = current_database()";
-/// PostgreSQL's default `vacuum_freeze_min_age`. If a database is older than this after a freeze, something is holding
-/// back its oldest transaction ID.
+/// PostgreSQL's default `vacuum_freeze_min_age`. If a database's age is still above this after a freeze, something is
+/// holding back its oldest transaction ID.
 const AGE_EXPECTED_MAX: i32 = 50_000_000;
-/// The table, or its schema, has been dropped meanwhile.
+/// A vacuum fails with one of these SQLSTATEs if the table or its schema was dropped after the tables were listed.
 const DROPPED: [&str; 2] = ["42P01", "3F000"];
 const LOCK_TIMEOUT: &str = "30s";
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Call after the tenant's own tables were frozen. Adds the database's new age to the summary.
+/// Freezes the tables, and adds the database's new age to the summary. Call it after the tenant's own tables are
+/// frozen.
 pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Result<(), Error> {
     let Maintenance { server, tenant, job, progress } = maintenance;
     let mut session = server.control(tenant.as_str()).await?;
@@ -35,7 +37,7 @@ pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Res
     let (allowed, refused): (Vec<_>, Vec<_>) = tables.into_iter().partition(|(_, is_allowed)| *is_allowed);
     progress.begin("system catalogs", allowed.len() as u64, "tables");
     for (name, _) in &allowed {
-        // Truncating would lock the catalog against every session.
+        // Do not truncate empty pages, because that takes a lock on the catalog that blocks every session.
         let vacuum = format!("VACUUM (FREEZE, TRUNCATE false, PARALLEL 0) {name}");
         let vacuum = sqlx::raw_sql(ours(vacuum)).execute(&mut session);
         tokio::pin!(vacuum);
@@ -55,7 +57,7 @@ pub async fn freeze(maintenance: &Maintenance<'_>, summary: &mut Summary) -> Res
     summary.lines.push(format!("froze {} system tables; the transaction id age is {age}", allowed.len()));
     if !refused.is_empty() {
         summary.warnings.push(format!(
-            "the account may not freeze {} system tables, which are left to autovacuum",
+            "the account lacks the privilege to freeze {} system tables, so they are left to autovacuum",
             refused.len()
         ));
     } else if age > AGE_EXPECTED_MAX {

@@ -35,7 +35,7 @@ pub(super) async fn warning(
     let oldest: Option<String> = oldest.fetch_optional(statements.server).await?;
     Ok(oldest.map(|process| {
         format!(
-            "{process} keeps up to {dead} dead rows in {} from being removed; end it, and vacuum again",
+            "{process} prevents the removal of up to {dead} dead rows in {}; end it, and vacuum again",
             table.name
         )
     }))

@@ -1,8 +1,9 @@
-//! Drops the copies of indexes that an interrupted concurrent reindex has left.
+//! Drops the index copies that an interrupted concurrent reindex leaves behind.
 //!
 //! Dropping an index waits for every open transaction on its table. The cleanup cannot wait long, because a restore or
-//! a move may be queued behind it. So it first marks each copy with a comment, which needs no such wait, and then tries
-//! the drop briefly. Any later reindex drops the marked copies that remain.
+//! a move may be queued after it. The cleanup therefore first marks each copy with a comment, which does not wait for
+//! those transactions. It then tries the drop with a short timeout. Any later reindex drops the marked copies that
+//! remain.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::schema::lock_retry::LockLimits;
 
-/// The comment on a leftover copy. `schema/objects.sql` has it too, so that such a copy is not reported as drift.
+/// The comment on a leftover copy. `schema/objects.sql` looks for the same text, so that such a copy is not reported
+/// as drift.
 const MARK: &str = "reeve: left by an interrupted reindex";
 /// How long a cleanup waits for transactions.
 const CLEANUP_WAIT: Duration = Duration::from_secs(2);
@@ -23,9 +25,9 @@ const CLEANUP_WAIT: Duration = Duration::from_secs(2);
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
-/// Finds the leftover copies: the indexes that are named like a reindex's copy and that either have the comment `$2`,
-/// or are invalid but not among `$1`, the indexes that were invalid before. A marked copy need not be invalid, because
-/// a `TRUNCATE` can make it valid.
+/// Finds the leftover copies. `$1` lists the indexes that were already invalid before the job, and `$2` is [`MARK`].
+/// An index is a leftover if it is named like a reindex's copy, and is either marked or newly invalid. A marked copy
+/// need not be invalid, because a `TRUNCATE` can make it valid.
 const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
     FROM pg_catalog.pg_index i \
     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
@@ -36,7 +38,7 @@ const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname)
 /// A copy that a cleanup could not drop.
 pub(super) struct Left {
     pub name: String,
-    /// Names the copy, the cause, and the statement that drops it.
+    /// Explains why the copy remains, and gives the statement that drops it.
     pub warning: String,
 }
 
@@ -47,7 +49,7 @@ pub async fn invalid_indexes(session: &mut PgConnection) -> Result<Vec<u32>, Err
 }
 
 impl Maintenance<'_> {
-    /// Drops the copies that it can drop within seconds, and returns the others.
+    /// Tries for a few seconds to drop the leftover copies, and returns the copies that remain.
     pub(super) async fn clean_up(&self, statements: &mut Statements<'_>) -> Result<Vec<Left>, Error> {
         let limits = LockLimits { retry_for: Duration::ZERO, ..self.limits() };
         let deadline = Instant::now() + CLEANUP_WAIT;

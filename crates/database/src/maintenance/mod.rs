@@ -1,7 +1,8 @@
 //! Vacuums, analyzes and reindexes a tenant's database, one relation at a time.
 //!
-//! These commands evaluate index expressions, so they run in a session of the tenant's migration role. PostgreSQL skips
-//! some relations with only a warning, so each statement is verified by its effect.
+//! These commands evaluate index expressions, which can call the tenant's functions. They therefore run in a session
+//! of the tenant's migration role. PostgreSQL skips some relations with only a warning, so this module checks that
+//! each statement had an effect.
 
 pub mod catalogs;
 mod dead_rows;
@@ -30,7 +31,7 @@ const INCOMPLETE: &str = "MAINTENANCE_INCOMPLETE";
 /// The maximum number of relations that a message names.
 const NAMED_MAX: usize = 5;
 
-/// What was done.
+/// A job's report for the user.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub lines: Vec<String>,
@@ -99,7 +100,7 @@ impl Maintenance<'_> {
         summary.warnings.extend(held_back);
         let line = format!("{done} {succeeded} of {} {unit}", relations.len() - dropped.len());
         if !failures.is_empty() {
-            // No cleanup here: after a failure, the agent calls `drop_leftovers` to drop the failed indexes' copies.
+            // No cleanup is needed here. After a failure, the agent calls `drop_leftovers` to drop any index copies.
             let parts = [line, some_of(&failures)].into_iter().chain(summary.warnings);
             return Err(Error::permanent(INCOMPLETE, parts.collect::<Vec<_>>().join("; ")));
         }
@@ -114,13 +115,15 @@ impl Maintenance<'_> {
         Ok(summary)
     }
 
-    /// Drops the copies of indexes that a reindex has left. Returns a warning for each that it cannot drop within seconds.
+    /// Drops the index copies that a reindex has left behind. Returns a warning for each copy that cannot be dropped
+    /// within a few seconds.
     pub async fn drop_leftovers(&self, session: &mut PgConnection) -> Result<Vec<String>, Error> {
         let left = self.clean_up(&mut self.statements(session).await?).await?;
         Ok(left.into_iter().map(|copy| copy.warning).collect())
     }
 
-    /// Removes the relations that the job cannot maintain, and returns warnings about all that it leaves out.
+    /// Removes from `relations` any relation that the job cannot maintain. Returns warnings that name the skipped
+    /// relations.
     async fn leave_out(
         &self,
         session: &mut PgConnection,
@@ -136,7 +139,8 @@ impl Maintenance<'_> {
         if relations.is_empty() && !exclusions.is_empty() {
             return Err(Error::permanent(INCOMPLETE, format!("{needs_full}: {}", some_of(&exclusions))));
         }
-        // A freeze of the entire tenant vacuums other owners' tables as the admin account, so it needs no warning.
+        // A freeze needs no warning about tables that the tenant does not own, because `catalogs::freeze` vacuums
+        // those tables as the admin account.
         let of_others = match self.job.tables.is_empty() && !self.job.freeze {
             true => relations::of_other_owners(session).await?,
             false => Vec::new(),
@@ -204,7 +208,7 @@ impl Maintenance<'_> {
             true => "it".to_owned(),
             false => some_of(&unchanged.into_keys().collect::<Vec<_>>()),
         };
-        let why = format!("PostgreSQL skipped {skipped}; check that the tenant's role owns it");
+        let why = format!("PostgreSQL skipped {skipped}; check that the tenant's role is the owner");
         Err(Error::permanent(INCOMPLETE, why))
     }
 

@@ -7,13 +7,15 @@ use sqlx::PgConnection;
 
 use crate::error::Error;
 
-/// A table by the name `$1`, with or without its schema and quotes. The exact spelling wins over lower case.
+/// Finds the table named `$1`. The schema and quotes are optional in the name. An exact match is preferred to a match
+/// of the name in lower case.
 const TABLE: &str = "SELECT c.oid::bigint FROM pg_catalog.pg_class c \
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     JOIN (VALUES (1, $1), (2, pg_catalog.replace($1, '\"', '')), (3, pg_catalog.lower($1))) AS typed (rank, name) \
         ON typed.name = n.nspname || '.' || c.relname OR typed.name = c.relname AND pg_catalog.pg_table_is_visible(c.oid) \
     WHERE c.relkind IN ('r', 'm', 'p') AND c.relpersistence <> 't' ORDER BY rank LIMIT 1";
-/// The tables that none of the tenant's roles owns, other than those of PostgreSQL, of extensions and of Reeve.
+/// Lists the tables whose owner is not one of the tenant's roles. It omits the tables of PostgreSQL, of extensions and
+/// of Reeve.
 const OF_OTHERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) FROM pg_catalog.pg_class c \
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'm', 'p') AND n.nspname !~ '^(pg_|(information_schema|_reeve|_reeve_agent)$)' \
@@ -36,19 +38,19 @@ pub(super) enum Action {
 
 /// A table or an index.
 pub(super) struct Relation {
-    /// With its schema, and quoted where SQL needs it.
+    /// The name, including the schema, and quoted where SQL needs it.
     pub name: String,
     pub oid: i64,
     /// The OID of the table, or of the index's table.
     pub table: i64,
     pub action: Action,
     pub is_valid: bool,
-    /// It is the index of an exclusion constraint.
+    /// Whether this is the index of an exclusion constraint.
     pub is_exclusion: bool,
     needs_only: bool,
 }
 
-/// Fails if the database lacks one of the job's tables.
+/// Lists the relations that the job covers. Fails if the job names a table that does not exist.
 pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Result<Vec<Relation>, Error> {
     let mut named: Vec<i64> = Vec::new();
     for table in &job.tables {
@@ -80,7 +82,7 @@ pub(super) async fn list(session: &mut PgConnection, job: &v1::Maintain) -> Resu
     Ok(relations.collect())
 }
 
-/// The names of the tables that a job over the whole tenant leaves out.
+/// The names of the tables that the tenant does not own. A job for the entire database skips them.
 pub(super) async fn of_other_owners(session: &mut PgConnection) -> Result<Vec<String>, Error> {
     Ok(sqlx::query_scalar(OF_OTHERS).fetch_all(session).await?)
 }
@@ -99,8 +101,8 @@ impl Relation {
         format!("{command} {only}{}", self.name)
     }
 
-    /// For each relation that the statement covers, a value that the statement changes, such as the last vacuum time.
-    /// An unchanged value shows that PostgreSQL skipped the relation.
+    /// Reads a marker for each relation that the statement covers. A marker is a value that the statement changes,
+    /// such as the last vacuum time. If a marker is the same after the statement, PostgreSQL skipped that relation.
     pub async fn markers(
         &self,
         session: &mut PgConnection,

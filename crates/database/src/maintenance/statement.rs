@@ -1,4 +1,4 @@
-//! Runs one maintenance statement, and cancels it when the application waits for its lock.
+//! Runs one maintenance statement, and cancels the statement if it blocks the application.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const GIVE_WAY: &str = "SELECT pg_cancel_backend(own.pid) FROM pg_stat_activity 
             THEN own.pid = ANY (pg_blocking_pids(other.pid)) AND EXISTS (SELECT FROM pg_locks l WHERE l.pid = other.pid \
                 AND l.waitstart < clock_timestamp() - $2 * interval '1 millisecond') END)";
 
-/// Describes the row `other` of `pg_stat_activity`.
+/// SQL that describes a process for a message. `other` is the process's row in `pg_stat_activity`.
 pub(super) const PROCESS: &str = "format('process %s (%s, open for %s s)', other.pid, \
     coalesce(nullif(other.state, 'active'), other.backend_type), round(extract(epoch FROM now() - other.xact_start)))";
 
@@ -35,9 +35,10 @@ pub(super) struct Statements<'a> {
     pub progress: &'a Progress,
     pub session: &'a mut PgConnection,
     pub pid: i32,
-    /// False if the user has accepted that the application is blocked.
+    /// Whether a statement is cancelled when it blocks the application. False if the user has agreed to block the
+    /// application.
     pub gives_way: bool,
-    /// The last process that blocked the latest attempt.
+    /// The process that most recently blocked the current or latest attempt.
     pub blocker: Option<String>,
 }
 
@@ -47,7 +48,7 @@ impl<'a> Statements<'a> {
         LockRetry::new(self.server, self.tenant, limits, &|_| {})
     }
 
-    /// Tries a statement until it succeeds, or `limits` are used up.
+    /// Retries a statement until it succeeds, or until the retry time in `limits` runs out.
     pub async fn run(
         &mut self,
         sql: &str,
@@ -87,7 +88,7 @@ impl<'a> Statements<'a> {
                     Some(blocker) => progress.note(&waiting(relation, Some(self.blocker.insert(blocker)))),
                     None => progress.note(relation),
                 }
-                // Awaited here, so that a late cancellation cannot hit the next statement.
+                // Await the cancel query inside this loop, so that a late cancellation cannot hit the next statement.
                 if let Some(blocked_max) = blocked_max {
                     let query = sqlx::query(GIVE_WAY).bind(pid).bind(blocked_max.as_millis() as f64);
                     gave_way |= query.fetch_optional(server).await?.is_some();
@@ -98,7 +99,7 @@ impl<'a> Statements<'a> {
         let (error, waiting_since) = match result.map_err(Error::from) {
             Ok(_) => return Ok(true),
             Err(error) if gave_way && error.code() == QUERY_CANCELED => {
-                let why = "the application needed its lock";
+                let why = "the statement was cancelled because it blocked the application";
                 (Error::retry(LOCK_NOT_AVAILABLE, why), Instant::now())
             }
             Err(error) if error.code() == LOCK_NOT_AVAILABLE => {

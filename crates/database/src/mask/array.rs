@@ -1,6 +1,7 @@
-//! Replaces each element in the text of an array, of any dimensions and bounds.
+//! Replaces each element in an array's text form. The array may have any dimensions and bounds.
 
-/// `None`: the text is not an array, or `replace` has refused an element.
+/// Appends the array to `out`, with its elements replaced. Returns `None` if the text is not an array, or if `replace`
+/// returns `None` for an element.
 pub(super) fn map(
     array: &str,
     out: &mut String,

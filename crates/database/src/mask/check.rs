@@ -1,4 +1,4 @@
-//! Checks rules against a whole schema before the first row: its columns, and its unique and foreign keys.
+//! Checks masking rules against a schema's columns, unique keys and foreign keys, before any row is masked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ use crate::identifiers::{literal, tenants_own};
 #[derive(Debug, Default)]
 pub struct Checked {
     pub problems: Problems,
-    /// Masked columns whose constraints only a load of the rows can check.
+    /// Masked columns whose constraints can be checked only by loading the masked rows.
     pub unchecked: BTreeSet<String>,
 }
 
 impl Masker {
-    /// Adds the rules for Reeve's own ledger, and checks all rules.
+    /// Adds rules that leave Reeve's migration ledger tables unmasked, and then checks all rules.
     pub fn check(&mut self, schema: &Schema) -> Checked {
         let mut checked = Checked::default();
         for (name, table) in schema.tables.iter().filter(|(_, table)| table.is_ledger()) {
@@ -29,7 +29,7 @@ impl Masker {
                 checked
                     .problems
                     .unfit
-                    .push(format!("{name} is Reeve's own, is always kept and takes no rules"));
+                    .push(format!("{name} belongs to Reeve and is never masked; remove its rules"));
             }
         }
         for name in self.rules.tables.keys().filter(|name| !schema.tables.contains_key(*name)) {
@@ -50,7 +50,8 @@ impl Masker {
         checked
     }
 
-    /// Has PostgreSQL read each constant as its column's base type. The tenant's own functions are not called.
+    /// Checks each constant by asking PostgreSQL to cast it to its column's base type. The tenant's own functions are
+    /// not called.
     pub(crate) async fn check_constants(
         &self,
         schema: &Schema,
@@ -83,7 +84,7 @@ impl Masker {
         Ok(())
     }
 
-    /// The masker for the rows of a table or a partition, with the columns that the dump lists for it.
+    /// The masker for the rows of a table or a partition. `names` are the columns that the dump lists for that table.
     pub(crate) fn for_rows(
         &self,
         schema: &Schema,
@@ -172,7 +173,8 @@ impl Masker {
             match rule_of(column) {
                 Some(Rule::Keep | Rule::Hash | Rule::Fake(Fake::Email | Fake::Phone)) => {}
                 Some(Rule::Shift { by, .. }) if by.as_ref().is_none_or(|by| by != column && columns.contains(by)) => {}
-                // The other columns usually keep the rows distinct, as in a key of an id and a partition's date.
+                // The key's other columns usually keep the rows distinct. An example is a key that consists of an id
+                // and the date by which the table is partitioned.
                 Some(Rule::Shift { .. }) if columns.len() > 1 => drop(checked.unchecked.insert(label)),
                 Some(_) => checked.problems.unfit.push(format!(
                     "{label}: it is in a unique key, and its rule can give two rows the same value; use hash, a fake \
@@ -232,8 +234,8 @@ impl Masker {
     }
 }
 
-/// Whether a foreign key still matches after masking. For dates that are shifted per subject (the `by` column), it
-/// matches only if the subject columns are part of the key too.
+/// Whether a foreign key still matches after masking. A date rule with `by` takes its offset from another column. Two
+/// such dates still match only if the key also pairs their `by` columns.
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (

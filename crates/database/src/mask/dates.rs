@@ -1,15 +1,17 @@
-//! Moves a date or a timestamp by whole days, in the text that PostgreSQL writes with `DateStyle = ISO`.
+//! Shifts a date or a timestamp by whole days. Values are in the text format that PostgreSQL uses with `DateStyle =
+//! ISO`.
 
 use std::fmt::Write;
 
 /// The Gregorian calendar repeats every 400 years. So a year outside `jiff`'s range can be mapped to an equivalent one
 /// inside it.
 const CYCLE_YEARS: i64 = 400;
-/// Applications use these dates to mean "unknown" and "no end". Any earlier or later date counts as a placeholder too.
+/// Applications use these dates to mean "unknown" and "no end". Any date before the first or after the second counts
+/// as a placeholder too.
 const PLACEHOLDERS: [&str; 2] = ["1900-01-01", "2099-12-31"];
 
-/// Whether a date is a placeholder. A bounded shift leaves those unchanged: the original is easy to guess, so the
-/// shifted date would reveal the offset. It could also have a year that drivers cannot read.
+/// Whether a date is a placeholder. A bounded shift leaves placeholders unchanged. Their original value is easy to
+/// guess, so a shifted placeholder would reveal the offset. It could also land in a year that drivers cannot read.
 pub(super) fn is_placeholder(value: &str) -> bool {
     let date = value.get(..10).unwrap_or_default();
     let has_long_year = value.bytes().take_while(u8::is_ascii_digit).count() > 4;
@@ -18,7 +20,7 @@ pub(super) fn is_placeholder(value: &str) -> bool {
     is_date && (is_outside || has_long_year || value.ends_with(" BC"))
 }
 
-/// Whether a text of unknown origin is a date or a timestamp of ISO 8601, and nothing else.
+/// Whether an arbitrary text consists of nothing but an ISO 8601 date or timestamp.
 pub(super) fn is_iso(text: &str) -> bool {
     text.get(4..5) == Some("-")
         && !text.contains('[')

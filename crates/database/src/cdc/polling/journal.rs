@@ -15,7 +15,7 @@ pub(super) const VERSION: u32 = 1;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::cdc) struct Journal {
     pub(super) version: u32,
-    /// Each table at the last poll.
+    /// The state of each table at the last poll.
     pub(super) tables: BTreeMap<u32, Record>,
     /// The changes that a slot may still decode, oldest first.
     pub(super) entries: Vec<Entry>,
@@ -28,14 +28,15 @@ pub(in crate::cdc) struct Journal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub table: Table,
-    /// The OID of its row in `pg_publication_rel`. It changes whenever the table is removed from the publication and
-    /// added again.
+    /// The OID of the table's row in `pg_publication_rel`. The OID changes whenever the table is removed from the
+    /// publication and added again.
     pub membership: Option<u32>,
     /// The table's file. It changes with a rewrite, but also with `TRUNCATE` and `VACUUM FULL`.
     file: u32,
     /// Changes when any column is altered.
     attributes: u64,
-    /// Hashes of the enum labels and composite types in its values, which can change without touching a row.
+    /// Hashes of the enum labels and composite types that the table's columns use. Altering a label or type changes
+    /// the table's values without writing any row.
     types: BTreeMap<String, i64>,
     #[serde(default)]
     former_names: BTreeSet<(u16, String, String)>,
@@ -46,17 +47,18 @@ pub(super) struct Entry {
     pub table: u32,
     /// The transaction that wrote this entry and its WAL marker.
     pub xid: u32,
-    /// An LSN after the commit of `xid`. A second transaction sets it. No snapshot of the table starts while it is
-    /// `None`.
+    /// An LSN after the commit of `xid`. A second transaction sets this field. No snapshot of the table starts while
+    /// the field is `None`.
     pub lsn: Option<u64>,
     change: SchemaChange,
 }
 
-/// What becomes of the rows that follow a `Relation` message.
+/// How to handle the rows that follow a `Relation` message.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cdc) enum Verdict<'a> {
     Send,
-    /// The rows have different columns than the sink knows, so announce this change now, before its marker arrives.
+    /// The rows' columns differ from the columns last announced to the sink. Announce the schema change now, before
+    /// its marker arrives, and then send the rows.
     SendAfter {
         old: &'a Table,
         new: &'a Table,
@@ -65,13 +67,14 @@ pub(in crate::cdc) enum Verdict<'a> {
     SkipUntil(u64),
     /// Skip the rows. The marker for the table's drop follows.
     Dropped,
-    /// The table was in a state that no poll has seen. It needs an entry that makes it outdated.
+    /// The table was in a state that no poll has seen. The caller must add a journal entry that makes the table
+    /// outdated.
     Unknown,
 }
 
 impl Journal {
-    /// Replaces the records with `live`. Adds an entry for each table that has changed, and for the table `unknown`;
-    /// the caller fills in each entry's `xid`. Returns whether the journal has changed.
+    /// Replaces the records with `live`. Adds an entry for each table that has changed, and for the table with the OID
+    /// `unknown`. The caller fills in each entry's `xid`. Returns whether the journal has changed.
     pub(super) fn update(&mut self, mut live: BTreeMap<u32, Record>, unknown: Option<u32>) -> bool {
         let (known, count) = (&self.tables, self.entries.len());
         let ids: BTreeSet<u32> = known.keys().chain(live.keys()).copied().collect();
@@ -104,8 +107,8 @@ impl Journal {
         ids.into_iter().filter_map(unfollowed).cloned().collect()
     }
 
-    /// The change that a marker refers to. Any login can forge a marker, but not with the transaction ID of a journal
-    /// entry.
+    /// The change that a marker refers to. Any login can forge a marker, but a forged marker matches no journal entry,
+    /// because it has a different transaction ID.
     pub(in crate::cdc) fn change_of(&self, xid: u32, table: u32) -> Option<&SchemaChange> {
         let mut entries = self.entries.iter();
         let entry = entries.find(|entry| (entry.xid, entry.table) == (xid, table));
@@ -149,7 +152,7 @@ impl Journal {
 }
 
 impl Record {
-    /// Whether it belongs in the publication.
+    /// Whether the table belongs in the publication.
     pub(super) fn is_wanted(&self, selection: &Selection) -> bool {
         self.table.problem.is_none() && selection.includes(&self.table)
     }
@@ -217,7 +220,8 @@ mod tests {
         }
     }
 
-    /// A journal in which the first record is what the sink knows. Each further record is the result of one poll.
+    /// Builds a journal. The first record describes the table as the sink has it. Each further record is the result of
+    /// one poll.
     fn journal(records: impl IntoIterator<Item = Record>) -> Journal {
         let mut journal = Journal::default();
         for (lsn, record) in (0..).step_by(10).zip(records) {
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_masked_row_is_sent_only_if_no_column_can_have_taken_anothers_name() {
+    fn a_masked_row_is_not_sent_if_a_column_name_may_have_been_reused() {
         // Each case: the columns at each poll, the columns of a row written between the first two polls, and the
         // verdicts without and with masking.
         for (polls, row, expected) in [
@@ -262,7 +266,8 @@ mod tests {
             // Column `a` was called `b` for a while.
             ("ka", "kb", ["Unknown", "Unknown"]),
             ("ka k_b", "kb", ["Unknown", "Unknown"]),
-            // The first marker would later remove column c from the sink again.
+            // Column `c` cannot be announced early, because the first marker describes the table without `c`, and
+            // would remove that column from the sink again.
             ("ka kab kabc", "kabc", ["Unknown", "Unknown"]),
         ] {
             let journal = journal(polls.split(' ').map(record));

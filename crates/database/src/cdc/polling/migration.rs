@@ -1,5 +1,5 @@
-//! Before a migration, removes tables from the publication if being published could make the migration or the
-//! application's writes fail.
+//! Removes tables from the publication before a migration. A table is removed if leaving it published could make the
+//! migration or the application's writes fail.
 //!
 //! PostgreSQL refuses updates and deletes in a published table without a replica identity, and refuses to make a
 //! published table unlogged. The tables at risk are guessed from the script's keywords. Removing a table needlessly
@@ -42,7 +42,7 @@ type Row = (String, String, Vec<String>, Vec<String>, Vec<String>, bool, bool);
 
 /// A published table.
 struct Published {
-    /// With its schema, for SQL.
+    /// The quoted name, including the schema, for use in SQL.
     quoted: String,
     name: String,
     parents: Vec<String>,
@@ -50,7 +50,7 @@ struct Published {
     constraints: Vec<String>,
     /// The columns of the replica identity's index.
     key: Vec<String>,
-    /// One of them has a type or a collation that can be dropped.
+    /// Whether a column in `key` has a type or a collation that can be dropped.
     has_custom_key: bool,
     /// `REPLICA IDENTITY FULL`.
     is_full: bool,
@@ -93,8 +93,8 @@ pub(super) async fn is_running(session: &mut PgConnection) -> Result<bool, Error
     Ok(sqlx::query_scalar(IS_RUNNING).fetch_one(session).await?)
 }
 
-/// The statements that alter or drop something. For a statement that mentions one of `functions`, also that function's
-/// body.
+/// Returns the statements that alter or drop something, and the body of each function in `functions` that any
+/// statement mentions.
 fn relevant<'a>(statements: impl Iterator<Item = &'a str>, functions: &[(String, String)]) -> Vec<Words> {
     let mut found = Vec::new();
     for statement in statements.map(Words::of) {

@@ -1,4 +1,5 @@
-//! Follows a database's tables by polling its catalogs, where the account cannot create event triggers.
+//! Detects changes to a database's tables by polling its catalogs. Polling is used on servers where the admin account
+//! cannot create event triggers.
 //!
 //! ```text
 //! poll ─► journal, in the publication's comment ─► a marker in the WAL for each change ─► schema_change, and a resend
@@ -7,8 +8,9 @@
 //! stream polls at each `Relation` message, and the journal decides whether the following rows are sent. If they are
 //! skipped, the whole table is sent again later.
 //!
-//! The publication is the only object that polling creates. A table is added just before its snapshot, and removed when
-//! being published could make a statement fail; see `migration`. Nothing here runs a tenant's code.
+//! The only object that polling creates is a publication. A table is added to the publication just before its
+//! snapshot. It is removed if leaving it published could make a statement fail; see `migration`. Nothing here runs a
+//! tenant's code.
 
 mod journal;
 pub mod migration;
@@ -47,8 +49,8 @@ const DUPLICATE_OBJECT: &str = "42710";
 const UNDEFINED: [&str; 3] = ["42P01", "3F000", "42704"];
 
 const RECORDS: &str = include_str!("records.sql");
-/// Serialises the transactions that read and then write the journal or the publication. The keys spell "reev" and
-/// "ecdc".
+/// Serialises the transactions that read and then write the journal or the publication. The advisory lock's two keys
+/// spell "reev" and "ecdc" in ASCII.
 const LOCK: &str = "SET LOCAL lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1919247734, 1701012579)";
 const JOURNAL: &str = "SELECT description FROM pg_publication p \
     JOIN pg_description ON (classoid, objoid) = (p.tableoid, p.oid) WHERE pubname = 'reeve_cdc_tables'";
@@ -62,13 +64,13 @@ const SLOTS: &str = "SELECT slot_name::text, (restart_lsn - '0/0')::bigint FROM 
 const WRITE_MARKERS: &str = "SELECT pg_current_xact_id()::text::bigint, count(pg_logical_emit_message(true, $1, id)) \
     FROM unnest($2::text[]) AS id";
 const END_OF_WAL: &str = "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint";
-/// Whether the server has a bug that was fixed in 15.13, 16.9 and 17.5. If a transaction is open while a table is added
-/// to a publication, later changes to that table can be missed.
+/// Whether the server has a bug that was fixed in 15.13, 16.9 and 17.5. With the bug, decoding can miss later changes
+/// to a table that was added to a publication while another transaction was open.
 const NEEDS_WRITERS_GONE: &str = "SELECT version % 10000 < CASE version / 10000 WHEN 15 THEN 13 WHEN 16 THEN 9 \
     WHEN 17 THEN 5 ELSE 0 END FROM CAST(current_setting('server_version_num') AS integer) AS version";
 
-/// Whether streams poll on this server. A shared server never gets event triggers, even if the account is a superuser:
-/// the account's privileges may change, and a stream's objects must stay the same.
+/// Whether streams poll on this server. They always poll on a shared server, even if the admin account is a superuser.
+/// The account's privileges may change there, and a stream must keep using the objects that it installed.
 pub fn is_used(server: &Server) -> bool {
     server.is_shared() || !server.capabilities().has(Capability::EventTriggers)
 }
@@ -106,17 +108,17 @@ impl<'a> Poller<'a> {
         Poller { server, database, session: None, last: None, due: Instant::now() + POLL_EVERY }
     }
 
-    /// When [`Poller::poll`] should be called next. `None`: event triggers follow the tables.
+    /// When [`Poller::poll`] should be called next. `None` if the server uses event triggers instead of polling.
     pub fn due(&self) -> Option<Instant> {
         is_used(self.server).then_some(self.due)
     }
 
-    /// Reports the tables that have changed to all streams of the database.
+    /// Finds the tables that have changed, and reports them to all streams of the database.
     pub async fn poll(&mut self) -> Result<(), Error> {
         self.poll_and(Note::Nothing).await
     }
 
-    /// Gives the decoder the journal that it waits for. Does nothing unless [`Changes::needs_journal`].
+    /// Gives the journal to the decoder if the decoder is waiting for it; see [`Changes::needs_journal`].
     pub async fn answer(&mut self, changes: &mut Changes<'_>) -> Result<(), Stop> {
         let mut has_polled = false;
         while let Some(xid) = changes.needs_journal() {
@@ -136,7 +138,8 @@ impl<'a> Poller<'a> {
     }
 
     async fn poll_and(&mut self, note: Note<'_>) -> Result<(), Error> {
-        // Take the session out, so that an error closes it: it may still be in a transaction.
+        // Move the session out of `self`, so that it is closed on an error. After an error it may still be in a
+        // transaction.
         let mut session = match self.session.take() {
             Some(session) => session,
             None => self.server.control(self.database).await?,
@@ -262,7 +265,7 @@ async fn poll(server: &Server, session: &mut PgConnection, note: Note<'_>) -> Re
         begin(session).await?;
         (journal, is_changed) = (read_journal(session).await?, false);
     }
-    // This includes the entries of an interrupted poll.
+    // Set the LSN of every entry that lacks one, including entries that an interrupted poll has left.
     if journal.entries.iter().any(|entry| entry.lsn.is_none()) {
         let end: i64 = sqlx::query_scalar(END_OF_WAL).fetch_one(&mut *session).await?;
         for entry in &mut journal.entries {
@@ -302,9 +305,9 @@ async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(),
 
 /// Adds a table to the publication. Returns false if a migration is running.
 ///
-/// A table that was dropped or became unfit for streaming meanwhile is skipped; its snapshot detects that later. The
-/// `SHARE` lock's timeout is shorter than `deadlock_timeout`, so in a deadlock this session fails and the tenant's does
-/// not.
+/// The table is skipped if it was dropped or became unfit for streaming in the meantime. The snapshot detects that
+/// case later. The timeout for the `SHARE` lock is shorter than `deadlock_timeout`, so in a deadlock this session
+/// fails and the tenant's session does not.
 async fn publish(
     server: &Server,
     session: &mut PgConnection,
@@ -319,7 +322,7 @@ async fn publish(
         true => format!("SET LOCAL lock_timeout = '200ms'; LOCK TABLE ONLY {name} IN SHARE MODE"),
         false => "SET LOCAL lock_timeout = '3s'".to_owned(),
     };
-    // The next poll's commit flushes the WAL.
+    // An asynchronous commit is enough, because the next poll's commit flushes the WAL.
     let add = format!(
         "BEGIN; SET LOCAL synchronous_commit = off; {lock}; ALTER PUBLICATION {PUBLICATION} ADD TABLE ONLY {name}; {LOCK}"
     );
@@ -341,7 +344,7 @@ async fn publish(
     Ok(!is_migrating)
 }
 
-/// Removes a table from the publication. The next poll marks it as outdated. `name` is quoted.
+/// Removes a table from the publication. The next poll marks the table as outdated. `name` must already be quoted.
 async fn unpublish(session: &mut PgConnection, name: &str, lock_timeout: &str) -> Result<(), Error> {
     let remove = format!(
         "SET LOCAL lock_timeout = '{lock_timeout}'; ALTER PUBLICATION {PUBLICATION} DROP TABLE ONLY {name}"
@@ -367,7 +370,8 @@ async fn read_journal(session: &mut PgConnection) -> Result<Journal, Error> {
     })
 }
 
-/// The records, by ID, of the tables that match a condition on their `pg_class` row `c`.
+/// Reads the records of the tables that match `condition`, keyed by table ID. In the SQL of `condition`, `c` is the
+/// table's row in `pg_class`.
 async fn read_records(
     server: &Server,
     session: &mut PgConnection,

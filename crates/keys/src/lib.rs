@@ -41,6 +41,13 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// The file cannot be written.
+    #[error("cannot write {}", path.display())]
+    Write {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
     /// The file holds no key.
     #[error("{} must hold 64 hex digits (a 256-bit key), a recovery key, or the output of `reeve key export`; make a \
          new key with `openssl rand -hex 32`", .0.display())]

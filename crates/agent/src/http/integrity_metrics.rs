@@ -23,7 +23,7 @@ impl IntegrityMetrics {
         );
         registry.register(
             "agent_integrity_oldest_check_seconds",
-            "Age of the oldest of the databases' last integrity checks",
+            "Longest time since any database's last integrity check",
             metrics.oldest_s.clone(),
         );
         metrics.show(&v1::IntegrityReport::default());

@@ -39,7 +39,7 @@ impl MemberMetrics {
         for (name, help, gauge) in [
             (
                 "accepts_writes",
-                "1 if this member is the primary, and has a valid lease or needs none",
+                "1 if this member is the primary and either has a valid lease or does not need a lease",
                 &metrics.accepts_writes,
             ),
             ("epoch", "Epoch of the last election that this member knows of", &metrics.epoch),
@@ -55,7 +55,7 @@ impl MemberMetrics {
         for (name, help, gauge) in [
             (
                 "lease_seconds",
-                "Time left of this primary's lease; 0 if it has or needs none",
+                "Time until this primary's lease expires; 0 if the member has no lease or does not need a lease",
                 &metrics.lease_seconds,
             ),
             ("quiet_seconds", "Time since this standby last received WAL", &metrics.quiet_seconds),

@@ -80,8 +80,7 @@ impl Metrics {
         let is_primary = gauge("pg_is_primary", "1 if PostgreSQL responds and is not in recovery");
         let timeline = gauge("pg_timeline", "Timeline of PostgreSQL's last checkpoint");
         let connections_limit = gauge("pg_connections_limit", "PostgreSQL's max_connections");
-        let starts =
-            gauge("pg_starts", "Times that the agent has started PostgreSQL since the agent started");
+        let starts = gauge("pg_starts", "Number of times that this agent process has started PostgreSQL");
         let lockers_ended = gauge(
             "pg_catalog_lockers_ended",
             "Tenant sessions terminated for locking a system catalog since the agent started",

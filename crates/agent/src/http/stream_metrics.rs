@@ -22,12 +22,12 @@ impl StreamMetrics {
         let metrics = StreamMetrics::default();
         registry.register(
             "agent_cdc_lag_bytes",
-            "WAL between what a change stream's sink has stored and the end of the WAL; absent if unknown",
+            "Amount of WAL after the last position that a change stream's sink has stored; absent if unknown",
             metrics.bytes.clone(),
         );
         registry.register(
             "agent_cdc_lag_seconds",
-            "How long the oldest change that a stream's sink lacks has waited; absent if unknown",
+            "Age of the oldest change that has not reached a change stream's sink; absent if unknown",
             metrics.seconds.clone(),
         );
         registry.register(

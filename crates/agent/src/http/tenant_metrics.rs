@@ -56,7 +56,7 @@ impl TenantMetrics {
         );
         registry.register(
             "tenant_schema_behind",
-            "Schema versions that the tenant is behind its target",
+            "Number of versions by which the tenant's schema is behind its target version",
             tenants.schema_behind.clone(),
         );
         registry.register(
@@ -66,7 +66,7 @@ impl TenantMetrics {
         );
         registry.register(
             "metrics_tenant_series_dropped",
-            "Tenants on this server that have no series because the limit is reached",
+            "Tenants on this server that have no metrics because the limit on per-tenant series is reached",
             tenants.dropped.clone(),
         );
         tenants

@@ -24,7 +24,7 @@ type Series<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 const DISKS: [Series<Disk>; 4] = [
     (
         "agent_disk_size_bytes",
-        "Size of a disk: the file system of PostgreSQL's data, its WAL or a folder store",
+        "Size of a file system that holds PostgreSQL's data, the WAL or a backup store's folder",
         |disk| Some(disk.size_bytes as f64),
     ),
     ("agent_disk_free_bytes", "Free space on a disk", |disk| Some(disk.free_bytes as f64)),
@@ -33,38 +33,44 @@ const DISKS: [Series<Disk>; 4] = [
     }),
     (
         "agent_disk_full_in_seconds",
-        "Time until a disk is full at the rate of the last hour; absent while it is not filling",
+        "Time until a disk is full if usage grows as fast as in the last hour; absent while usage is not growing",
         |disk| disk.full_in_s.map(|seconds| seconds as f64),
     ),
 ];
 const COUNTERS: [Series<Counters>; 4] = [
-    ("tenant_transactions", "Transactions in the tenant's database; of the 200 busiest tenants", |all| {
-        Some(all.transactions as f64)
-    }),
-    ("tenant_query_seconds", "Time spent in statements; of the 200 busiest tenants", |all| {
+    (
+        "tenant_transactions",
+        "Transactions in the tenant's database; only for the 200 busiest tenants",
+        |all| Some(all.transactions as f64),
+    ),
+    ("tenant_query_seconds", "Time spent in statements; only for the 200 busiest tenants", |all| {
         Some(all.query_ms as f64 / 1_000.0)
     }),
     (
         "tenant_io_bytes",
-        "Bytes read from outside PostgreSQL's buffers or written to temporary files; of the 200 busiest tenants",
+        "Bytes read from outside PostgreSQL's buffers or written to temporary files; only for the 200 busiest tenants",
         |all| Some((all.read_bytes + all.temp_bytes) as f64),
     ),
-    ("tenant_rows_written", "Rows inserted, updated or deleted; of the 200 busiest tenants", |all| {
+    ("tenant_rows_written", "Rows inserted, updated or deleted; only for the 200 busiest tenants", |all| {
         Some(all.rows_written as f64)
     }),
 ];
 /// Gauges of the tenants' sessions. A value of zero gets no series, so only connected tenants have series.
 /// `max_connections` therefore limits their number.
 const SESSIONS: [Series<Load>; 3] = [
-    ("tenant_connections", "Connections of the tenant's roles; absent while it has none", |load| {
-        Some(f64::from(load.connections))
-    }),
-    ("tenant_lock_waits", "Sessions of the tenant that wait for a lock; absent while none does", |load| {
-        Some(f64::from(load.lock_waits))
-    }),
+    (
+        "tenant_connections",
+        "Connections of the tenant's roles; absent while the tenant has no connections",
+        |load| Some(f64::from(load.connections)),
+    ),
+    (
+        "tenant_lock_waits",
+        "The tenant's sessions that are waiting for a lock; absent while no session is waiting",
+        |load| Some(f64::from(load.lock_waits)),
+    ),
     (
         "tenant_oldest_transaction_seconds",
-        "Age of the tenant's oldest open transaction; absent while it has none",
+        "Age of the tenant's oldest open transaction; absent while no transaction is open",
         |load| Some(load.oldest_transaction_s as f64),
     ),
 ];
@@ -95,7 +101,7 @@ impl UsageMetrics {
         }
         registry.register(
             "tenant_quota_used_ratio",
-            "Size of the tenant's database divided by its quota; of the 200 tenants that are closest to theirs",
+            "Size of the tenant's database divided by its quota; only for the 200 tenants with the highest ratio",
             metrics.quota_used.clone(),
         );
         metrics

@@ -47,7 +47,7 @@ pub(super) fn rewrap(folder: &Path, cluster: &str, keys: &KeyRing) -> Result<(),
 fn write(path: &Path, sealed: &Sealed) -> Result<(), Error> {
     let bytes = rmp_serde::to_vec_named(sealed).map_err(|_| Error::NoKey(path.to_owned()))?;
     let written = AtomicWrite::new(path).temporary(path.with_extension("tmp")).write(&bytes);
-    written.map_err(|source| Error::Read { path: path.to_owned(), source })
+    written.map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

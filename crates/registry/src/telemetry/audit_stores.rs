@@ -20,12 +20,12 @@ impl AuditStoreMetrics {
             problems: add(
                 to,
                 "audit_store_problems",
-                "Things that the last verification found missing or changed in the audit stores; 0 once they are accepted",
+                "Missing or changed items that the last verification found in the audit stores; 0 once an admin accepts these problems",
             ),
             unverified: add(
                 to,
                 "audit_store_unverified",
-                "1 if the last verification could not read an audit store, or none has ended for two intervals",
+                "1 if the last verification could not read an audit store, or if no verification has finished for twice the verification interval",
             ),
         }
     }

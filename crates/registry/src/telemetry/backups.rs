@@ -47,7 +47,7 @@ impl BackupMetrics {
             oldest: add(
                 to,
                 "backup_oldest_timestamp_seconds",
-                "The oldest of the tenants' last verified backups; absent if no tenant has one",
+                "Time of the last verified backup of the tenant that has gone longest without a new backup; absent if no tenant has a verified backup",
             ),
             stored_bytes: add(
                 to,
@@ -57,13 +57,13 @@ impl BackupMetrics {
             copy_lag: add(
                 to,
                 "backup_copy_lag_seconds",
-                "How far a store that is a copy is behind its original; up to 10 min is normal",
+                "How far a copy of a backup store lags behind the original store; up to 10 min is normal",
             ),
             drills: add(to, "restore_drills", "Tenants, by the result of their last restore drill"),
             longest_drill: add(
                 to,
                 "restore_drill_longest_seconds",
-                "The longest of the tenants' last restore drills, rounded up; absent if none passed",
+                "Duration of the slowest restore drill that passed, rounded up; only each tenant's last drill counts; absent if none of these drills passed",
             ),
             failed_restores: add(to, "restores_failed", "Tenants whose last restore failed"),
             wal_up_to_date: add(

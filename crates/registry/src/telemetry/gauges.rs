@@ -29,7 +29,7 @@ const EVERY: Duration = Duration::from_secs(1);
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 4] = ["joining", "ready", "down", "unknown"];
-const OPERATION_KINDS: [&str; 18] = [
+const OPERATION_KINDS: [&str; 19] = [
     "onboard",
     "offboard",
     "scan",
@@ -46,10 +46,11 @@ const OPERATION_KINDS: [&str; 18] = [
     "check_drift",
     "trial_load",
     "move",
+    "plan_move",
     "erase",
     "maintain",
 ];
-const OPERATION_STATES: [&str; 5] = ["running", "undoing", "done", "undone", "stuck"];
+const OPERATION_STATES: [&str; 6] = ["queued", "running", "undoing", "done", "undone", "stuck"];
 
 type Rows<const N: usize> = BTreeMap<Labels<N>, i64>;
 

@@ -167,7 +167,7 @@ impl Metrics {
             raft_peer_lag_entries: add(
                 to,
                 "raft_peer_lag_entries",
-                "Log entries that a peer is behind; leader only",
+                "Number of log entries by which a peer lags behind the leader; leader only",
             ),
             raft_peer_rtt_seconds: with(
                 to,
@@ -183,7 +183,7 @@ impl Metrics {
             raft_peer_silent_seconds: add(
                 to,
                 "raft_peer_silent_seconds",
-                "Time since a voter last answered the leader, or since the election if that is later; leader only",
+                "Time since a voter's last response to the leader or since the leader's election, whichever is shorter; leader only",
             ),
             raft_proposals: add(to, "raft_proposals", "Proposals made on this node, by outcome"),
             raft_proposal_seconds: with(
@@ -202,7 +202,7 @@ impl Metrics {
             raft_snapshot_seconds: with(
                 to,
                 "raft_snapshot_duration_seconds",
-                "Snapshots written by this node or installed from the leader",
+                "Time to write a snapshot on this node, or to install a snapshot from the leader",
                 Family::new_with_constructor(|| Histogram::new(SNAPSHOT_SECONDS)),
             ),
             raft_last_snapshot: add(
@@ -213,13 +213,13 @@ impl Metrics {
             raft_snapshot_owed: add(
                 to,
                 "raft_snapshot_owed",
-                "1 while a snapshot is overdue because it could not be written, so the log keeps growing",
+                "1 while a snapshot is overdue because it could not be written; the log keeps growing until a snapshot succeeds",
             ),
             data_disk_free_bytes: add(to, "data_disk_free_bytes", "Free space on the data folder's disk"),
             data_damage_last: add(
                 to,
                 "data_damage_last_timestamp_seconds",
-                "When this node last found damaged data on its disk, by part; 0 if none since it started",
+                "When this node last found damaged data on its disk, by part; 0 if the node has found no damage since it started",
             ),
             data_scrub_last: add(
                 to,
@@ -247,7 +247,7 @@ impl Metrics {
             state_differed_last: add(
                 to,
                 "state_differed_last_timestamp_seconds",
-                "When this node last learned that the nodes' states differ; 0 if never since it started",
+                "When this node last learned that the nodes' states differ; 0 if this has not happened since the node started",
             ),
             tenants: add(to, "tenants", "Tenants, by state and home region"),
             agents: add(to, "agents", "Agents, by the state of their PostgreSQL server and by region"),
@@ -269,13 +269,12 @@ impl Metrics {
             agent_last_audit: add(
                 to,
                 "agent_last_audit_timestamp_seconds",
-                "When an agent last completed an isolation check, or the leader was elected if that is \
-                 later; leader only",
+                "Time of an agent's last completed isolation check or of the leader's election, whichever is later; leader only",
             ),
             agent_last_heartbeat: add(
                 to,
                 "agent_last_heartbeat_timestamp_seconds",
-                "When an agent last sent a heartbeat, or the leader was elected if that is later; leader only",
+                "Time of an agent's last heartbeat or of the leader's election, whichever is later; leader only",
             ),
             replication: ReplicationMetrics::new(to),
             streams: StreamMetrics::new(to),
@@ -302,7 +301,7 @@ impl Metrics {
             audit_chain_ok: with(
                 to,
                 "audit_chain_ok",
-                "0 if the last check of this node's audit chains found a broken one",
+                "0 if the last check of this node's audit chains found a broken chain",
                 one(),
             ),
             audit_last_verify: add(
@@ -318,7 +317,7 @@ impl Metrics {
             encryption_missing: add(
                 to,
                 "group_encryption_missing",
-                "1 if a group with tenants must be encrypted at rest, and a member is neither encrypted nor attested",
+                "1 if a group with tenants must be encrypted at rest, but a member's encryption is neither detected nor attested",
             ),
             certificate_not_after: add(
                 to,
@@ -329,7 +328,7 @@ impl Metrics {
             alerts_untold: add(
                 to,
                 "alerts_untold",
-                "Alert state changes not yet delivered to the webhook; 0 if there have been none",
+                "Alert state changes not yet delivered to the webhook; always 0 until the first delivery",
             ),
             webhooks: WebhookMetrics::new(to),
             audit_stores: AuditStoreMetrics::new(to),
@@ -364,7 +363,7 @@ impl Metrics {
             calls: with(
                 to,
                 "rpc_server_call_duration_seconds",
-                "Completed gRPC calls, by method and status",
+                "Duration of completed gRPC calls, by method and status",
                 Family::new_with_constructor(|| Histogram::new(CALL_SECONDS)),
             ),
             auth_failures: each(

@@ -36,12 +36,12 @@ impl ReplicationMetrics {
             has_primary: add(
                 to,
                 "group_has_primary",
-                "0 while a group with standbys is electing a primary, or has lost it and cannot elect one; leader only",
+                "0 while a group with standbys is electing a primary, or has lost its primary and cannot elect a new one; leader only",
             ),
             can_fail_over: add(
                 to,
                 "group_can_fail_over",
-                "1 if losing the primary now would lead to a failover; absent while paused, electing or without a standby in the primary's region; leader only",
+                "1 if the group would fail over if it lost its primary now; absent while failover is paused, an election is in progress, or the primary's region has no promotable standby; leader only",
             ),
             collations_differ: add(
                 to,
@@ -66,7 +66,7 @@ impl ReplicationMetrics {
             restart_pending: add(
                 to,
                 "group_restart_pending",
-                "Members whose PostgreSQL was updated and has not restarted; absent while there is none",
+                "Members whose PostgreSQL has not restarted since it was updated; absent if no member needs a restart",
             ),
             failovers: each(
                 to,

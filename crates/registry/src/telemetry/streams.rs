@@ -23,12 +23,12 @@ impl StreamMetrics {
             down: add(
                 to,
                 "cdc_stream_down",
-                "1 while a change stream that is not paused sends nothing, waits, leaves out tables or is not reported; leader only",
+                "1 while a change stream is not running, is blocked, omits tables or has no recent report from its agent; 0 while the stream is paused; leader only",
             ),
             lag_bytes: add(
                 to,
                 "cdc_lag_bytes",
-                "WAL that a change stream's sink is behind; absent if unknown; leader only",
+                "Amount of WAL by which a change stream's sink lags; absent if unknown; leader only",
             ),
             lag_seconds: add(
                 to,

@@ -30,17 +30,17 @@ impl WebhookMetrics {
             missed: add(
                 to,
                 "webhook_missed_events",
-                "About how many events left the event log undelivered since the webhook's last replay; leader only",
+                "Approximate number of events that were dropped from the event log before delivery to a webhook; a replay resets the count; leader only",
             ),
             failing_seconds: add(
                 to,
                 "webhook_failing_seconds",
-                "How long a webhook's deliveries have been failing; 0 if they are not; leader only",
+                "How long a webhook's deliveries have been failing; 0 if deliveries are not failing; leader only",
             ),
             deliveries: each(
                 to,
                 "webhook_deliveries",
-                "Requests with a lifecycle event: ok, or failed (will be retried)",
+                "Attempts to deliver a lifecycle event to a webhook, by result: ok or failed (will be retried)",
                 ("result", &["ok", "failed"]),
             ),
         }

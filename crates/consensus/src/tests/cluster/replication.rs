@@ -325,8 +325,12 @@ async fn the_size_limit_applies_to_each_entry_and_not_to_a_batch() {
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     let all = names.iter().map(|text| cluster.say(follower, region(text, 900 << 10)));
     for response in futures::future::join_all(all).await {
-        // The state machine may accept or refuse the command. This test requires only that each proposal gets a result.
-        assert!(!matches!(response.outcome, Err(Refusal::Unauthenticated(_))));
+        // Each entry is below the size limit, although together they exceed it. An entry that is too large would be
+        // refused with `BadField`, as above.
+        assert!(
+            !matches!(response.outcome, Err(Refusal::BadField { .. } | Refusal::Unauthenticated(_))),
+            "{response:?}"
+        );
     }
     let revision = cluster.nodes[&follower].consensus.published().state.revision;
     for id in 1..=3 {

@@ -1,6 +1,6 @@
 //! Integration tests of the state machine.
 //!
-//! `tests/memory.rs` replaces the global allocator, so it is a separate binary.
+//! `tests/memory.rs` is a separate binary, because it replaces the global allocator.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 

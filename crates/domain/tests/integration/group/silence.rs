@@ -1,4 +1,5 @@
-//! A member without heartbeats is recorded as silent, is shown as unknown, and gets no tenant.
+//! A member that sends no heartbeats is recorded as silent, and its status is shown as unknown. A group whose primary
+//! is silent gets no new tenants.
 
 use reeve_domain::cluster::version;
 use reeve_domain::group::liveness::AgentLiveness;
@@ -47,7 +48,7 @@ fn watch(
 }
 
 #[test]
-fn a_member_is_silent_after_five_seconds_of_rounds_until_its_next_heartbeat() {
+fn a_member_is_silent_from_the_twentieth_round_without_a_heartbeat_until_its_next_heartbeat() {
     let mut world = two_groups();
     world.enrol("vn-3", "vn");
     let mut leader = Default::default();
@@ -92,7 +93,7 @@ fn a_silent_group_gets_no_new_or_moved_tenant() {
 }
 
 #[test]
-fn what_a_silent_member_last_reported_is_not_current() {
+fn the_last_report_of_a_silent_member_is_not_current() {
     let mut world = two_groups();
     let liveness = world.liveness_of(&["vn-1"]);
     let now = liveness.agents[&name("vn-1")].seen;

@@ -1,4 +1,5 @@
-//! A command that changes State in place, without a copy, leaves no trace when it is refused.
+//! Some commands change State in place instead of working on a copy. If such a command is refused, it must leave State
+//! unchanged.
 
 use reeve_domain::tenant::{LABELS_MAX, Update};
 use reeve_domain::{Command, Event, TenantId};
@@ -31,14 +32,14 @@ fn a_refused_update_leaves_the_state_as_it_was() {
         let mut before = world.state.clone();
         let applied = world.say(Command::UpdateTenant(order));
         assert!(applied.outcome.is_err() && applied.record.is_none(), "{applied:?}");
-        // Every entry advances log time, even a refused one.
+        // Every log entry advances State's clock, even if its command is refused.
         before.clock = world.state.clock;
         assert_eq!(world.state, before);
     }
 }
 
 #[test]
-fn an_updates_audit_record_has_the_tenant_before_and_after() {
+fn the_audit_record_of_an_update_covers_the_tenant_before_and_after_the_change() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.create(1, "cho-ray", "vn", None);
     let tenant = world.state.find_tenant("cho-ray").unwrap().id.clone();

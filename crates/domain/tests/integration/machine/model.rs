@@ -1,4 +1,5 @@
-//! Runs random commands against a simple model, and checks that replays from the start or from any snapshot agree.
+//! Runs random commands against State and against a simple model, and compares the two. Also checks that replaying the
+//! log, from the start or from any snapshot, produces the same State.
 
 use std::collections::BTreeMap;
 
@@ -71,11 +72,12 @@ enum TenantPhase {
     Leaving(u32),
     /// Waiting for an operator. Holds the phase in which the operation got stuck.
     Stuck(Box<TenantPhase>),
-    /// Being scanned. Holds the tenant's underlying phase, and the number of checks done out of two.
+    /// A scan is in progress. Holds the phase from before the scan, and the number of checks done out of two.
     Scanned(Box<TenantPhase>, u32),
-    /// An allowlist change is in progress. Holds the tenant's underlying phase, and whether the change is being undone.
+    /// An allowlist change is in progress. Holds the phase from before the change, and whether the change is being
+    /// undone.
     Allowed(Box<TenantPhase>, bool),
-    /// The password is being rotated. Holds the tenant's underlying phase.
+    /// The password is being rotated. Holds the phase from before the rotation.
     Rotated(Box<TenantPhase>, Rotation),
 }
 
@@ -96,7 +98,7 @@ struct Model {
     /// Whether the instance in `vn` has an open critical finding.
     barred: bool,
     requests: BTreeMap<u8, u8>,
-    /// The version of each tenant's password, if it is not the first.
+    /// The version of each tenant's password. A tenant without an entry has version 1.
     passwords: BTreeMap<String, u64>,
 }
 
@@ -237,7 +239,8 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
             let applied = world.cancel(&operation);
             let next = match model.tenants.get(&slug) {
                 Some(TenantPhase::Coming(at)) => TenantPhase::Going(Model::to_undo(*at)),
-                // The final check found leftovers, so every step is undone again before the check is repeated.
+                // The rollback is stuck at its final check for leftovers. It undoes every step again, and then
+                // repeats the check.
                 Some(TenantPhase::Stuck(was)) if **was == TenantPhase::Going(1) => TenantPhase::Going(4),
                 Some(TenantPhase::Stuck(was))
                     if !matches!(
@@ -329,7 +332,7 @@ fn step(world: &mut TestCluster, model: &mut Model, act: &ModelAction, serial: u
                 turn: SchedulingOptions::default(),
             }));
             let free = match model.tenants.get(slug).cloned() {
-                // A rotation for a leak replaces a stuck rotation, without waiting for an operator.
+                // The rotation of a leaked password replaces a stuck rotation, without waiting for an operator.
                 Some(TenantPhase::Stuck(was)) => match *was {
                     TenantPhase::Rotated(life, _) => Some(*life),
                     _ => None,
@@ -459,7 +462,7 @@ fn check_audit(world: &TestCluster) {
         assert_eq!(
             changed,
             applied.record.is_some(),
-            "an entry must have an audit record exactly if it changes State"
+            "an entry must have an audit record if and only if it changes State"
         );
         revision = revision.max(applied.revision.0);
         let Some(record) = &applied.record else { continue };
@@ -479,7 +482,7 @@ fn replay(mut state: State, log: &[Entry]) -> State {
     state
 }
 
-/// Serializes and deserializes a value, as a snapshot does with a State and the log with an entry.
+/// Serializes and deserializes a value. This simulates storing a State in a snapshot, or an entry in the log.
 fn through_bytes<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
     rmp_serde::from_slice(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }

@@ -1,4 +1,5 @@
-//! Runs the scripts in `tests/stories` and compares each line's output. `UPDATE=1` rewrites the output.
+//! Runs the scripts in `tests/stories`, and compares their output with the output that is recorded in the same files.
+//! `UPDATE=1` rewrites the recorded output.
 
 use std::fmt::Write;
 use std::path::Path;

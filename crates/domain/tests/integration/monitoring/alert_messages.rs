@@ -6,7 +6,7 @@ use reeve_domain::{Revision, Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};
 
-/// `{t}` in the detail stands for the id of cho-ray.
+/// Builds an alert. `{t}` in `detail` is replaced with the id of tenant cho-ray.
 fn alert(kind: Kind, subject: &str, count: u32, detail: &str) -> Alert {
     Alert {
         id: id(kind, subject),
@@ -50,7 +50,7 @@ fn messages_name_the_tenant_and_the_cause() {
 }
 
 #[test]
-fn every_kind_makes_one_sentence_of_any_detail() {
+fn the_message_is_one_sentence_for_every_kind_of_alert_and_any_detail() {
     let state = TestCluster::hospital().state;
     for kind in Kind::ALL {
         for detail in ["", "{t}: why", "op_1 of {t} waits", "ẫ\n\u{1b}[2J", "2, the first: "] {
@@ -77,7 +77,7 @@ fn an_unrelated_name_or_id_is_not_mistaken_for_the_group_or_the_tenant() {
 }
 
 #[test]
-fn a_finding_names_its_own_tenant_and_not_the_one_in_its_text() {
+fn an_alert_names_the_tenant_of_its_finding_and_not_a_tenant_that_the_text_mentions() {
     let mut world = TestCluster::hospital();
     let found = ObservedFinding {
         rule: Rule::Grant,

@@ -1,4 +1,5 @@
-//! Alerts are raised when their condition holds, kept while it is unknown, and resolved when it ends.
+//! An alert is raised when its condition becomes true, and resolved when the condition ends. While the leader cannot
+//! evaluate the condition, an open alert stays open.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,7 @@ impl Leader {
         Some(order)
     }
 
-    /// From now on, all agents send heartbeats and complete their isolation checks.
+    /// Records a heartbeat and a completed isolation check for every agent. Later calls of `after` do the same.
     fn hears(&mut self, world: &TestCluster) {
         self.is_beaten = true;
         self.liveness = world.liveness_of(&["vn-1", "eu-1"]);
@@ -112,7 +113,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     let mut leader = Leader::new();
     leader.hears(&world);
     report_readiness(&mut world, 1, Some(Cause::TurnedAway));
-    assert_eq!(leader.after(&mut world, 40_000), None, "the cause may be transient");
+    assert_eq!(leader.after(&mut world, 40_000), None, "no alert yet, because the cause may be transient");
     leader.hears(&world);
     let report = leader.after(&mut world, 20_000).expect("the cause has lasted a minute");
     assert_eq!(report.raised.len(), 1, "{report:?}");
@@ -150,7 +151,7 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
     report_readiness(&mut world, 1, None);
     report_readiness(&mut world, 2, None);
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 1_000), None, "the cause may return");
+    assert_eq!(leader.after(&mut world, 1_000), None, "the alert stays open, because the cause may return");
     report_readiness(&mut world, 1, Some(Cause::Full));
     leader.hears(&world);
     world.now += 60_000;
@@ -175,14 +176,14 @@ fn an_alert_is_raised_once_updated_rarely_and_resolved_after_a_quiet_period() {
 }
 
 #[test]
-fn a_new_leader_without_heartbeats_neither_raises_nor_resolves() {
+fn a_new_leader_without_heartbeats_neither_raises_nor_resolves_alerts() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     leader.hears(&world);
     leader.stats.insert(TenantId::from_random(1), aged(&world, 400_000_000));
     leader.after(&mut world, 0).expect("transaction ids are aging");
     leader.is_beaten = false;
-    assert_eq!(leader.after(&mut world, 5_001), None, "heartbeats may be late");
+    assert_eq!(leader.after(&mut world, 5_001), None, "no alert yet: heartbeats may be late");
     assert_eq!(leader.after(&mut world, 59_999), None);
     leader.after(&mut world, 1).expect("agents are silent");
     let known = [
@@ -203,7 +204,7 @@ fn a_new_leader_without_heartbeats_neither_raises_nor_resolves() {
     next.after(&mut world, 1_000);
     next.hears(&world);
     next.after(&mut world, 30_000).expect("heartbeats have resumed");
-    assert_eq!(open(&world), known[2..], "no transaction id age was reported");
+    assert_eq!(open(&world), known[2..], "the transaction id alert stays open until an age is reported");
     next.hears(&world);
     next.stats.insert(TenantId::from_random(1), aged(&world, 1));
     assert_eq!(next.after(&mut world, 1_000), None);
@@ -218,7 +219,7 @@ fn aged(world: &TestCluster, xid_age: u64) -> DatabaseMeasurements {
 }
 
 #[test]
-fn a_revoked_agent_alerts_as_silent_only_while_it_has_tenants() {
+fn a_revoked_agent_is_reported_as_silent_only_while_it_has_tenants() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.create(1, "cho-ray", "vn", None);
     let mut leader = Leader::new();
@@ -234,13 +235,13 @@ fn a_revoked_agent_alerts_as_silent_only_while_it_has_tenants() {
 }
 
 #[test]
-fn postgres_down_suppresses_the_readiness_alert_of_its_tenants() {
+fn the_alert_that_postgres_is_down_suppresses_the_alert_that_tenants_are_not_ready() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     world.up("vn-1", false);
     report_readiness(&mut world, 1, Some(Cause::Unreachable));
     leader.hears(&world);
-    assert_eq!(leader.after(&mut world, 1_000), None, "the agent may restart PostgreSQL");
+    assert_eq!(leader.after(&mut world, 1_000), None, "no alert yet: the agent may restart PostgreSQL");
     leader.hears(&world);
     leader.after(&mut world, 15_000).expect("PostgreSQL stayed down");
     leader.hears(&world);
@@ -424,7 +425,7 @@ fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
 }
 
 #[test]
-fn changes_are_delivered_in_order_and_alerts_resolved_before_the_first_delivery_are_skipped() {
+fn alert_changes_are_delivered_in_order_except_resolutions_from_before_the_first_delivery() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
         world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
@@ -489,7 +490,8 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
     }
     assert_eq!(world.state.alerts.len(), RESOLVED_MAX);
 
-    // Undelivered resolutions are kept even beyond `RESOLVED_MAX`, so the webhook receives every one.
+    // A resolved alert is kept until its resolution has been delivered to the webhook, even if that exceeds
+    // `RESOLVED_MAX`.
     let begin = |world: &mut TestCluster, resolved: bool| {
         for part in many.chunks(200) {
             let order = ReportAlerts {

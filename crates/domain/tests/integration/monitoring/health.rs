@@ -1,4 +1,4 @@
-//! Readiness transitions are stored and sent to watchers; health conditions are graded.
+//! Tests that changes of a tenant's readiness are stored and sent to watchers, and how health conditions are graded.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +77,7 @@ fn a_transition_is_recorded_once_and_sent_to_watchers() {
     tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::Full))]).unwrap();
     assert_eq!(unready(&world, 1), Some((Cause::Full, since)), "a new cause keeps the start time");
     let tenant_1 = &world.state.tenants[&tenant(1)];
-    assert!(resolve::of(&world.state, tenant_1).serves(), "a flagged tenant is still served");
+    assert!(resolve::of(&world.state, tenant_1).serves(), "an unready tenant is still served");
     tell(&mut world, "vn-1", vec![(tenant(1), inside())]).unwrap();
     assert_eq!(unready(&world, 1), None);
 }
@@ -111,7 +111,7 @@ fn the_audit_log_names_every_tenant_of_a_report() {
 }
 
 #[test]
-fn a_different_schema_version_is_not_ready_and_an_unknown_one_is_ignored() {
+fn a_wrong_schema_version_makes_a_tenant_unready_but_an_unknown_version_does_not() {
     let mut world = TestCluster::hospital();
     let found = |version| ProbeOutcome::In { schema_version: version };
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), found(None))]).is_none());
@@ -122,7 +122,7 @@ fn a_different_schema_version_is_not_ready_and_an_unknown_one_is_ignored() {
 }
 
 #[test]
-fn an_instance_at_a_later_epoch_than_the_registrys_is_not_ready_until_the_registry_catches_up() {
+fn a_tenant_is_not_ready_while_its_instance_has_a_later_epoch_than_the_registry() {
     let mut world = TestCluster::hospital();
     let epoch = world.state.groups[&name("vn-1")].epoch;
     let comes_in = || vec![(tenant(1), inside())];
@@ -203,7 +203,8 @@ fn stats(world: &TestCluster) -> DatabaseMeasurements {
     }
 }
 
-/// The conditions that are not good, except `backup` and `integrity`, which are always unknown in these tests.
+/// Returns the conditions whose grade is not `Good`. Leaves out `backup` and `integrity`, which are always unknown in
+/// these tests.
 fn bad(
     world: &TestCluster,
     liveness: &AgentLiveness,
@@ -246,7 +247,7 @@ fn healthy_conditions_are_good_and_unmeasured_ones_are_unknown() {
 }
 
 #[test]
-fn a_check_of_the_instance_does_not_count_for_a_database_that_it_skipped() {
+fn a_databases_isolation_check_expires_even_if_its_instance_was_checked_recently() {
     let world = TestCluster::hospital();
     let since = |ago_ms: u64| {
         let mut later = world.clone();
@@ -337,7 +338,7 @@ fn each_problem_has_its_grade() {
 }
 
 #[test]
-fn a_quota_is_graded_by_what_the_primary_reports() {
+fn the_grade_of_a_quota_depends_on_the_primarys_latest_report() {
     use reeve_domain::monitoring::health::Growth;
     use reeve_domain::tenant::limits::{Limits, Quota};
 
@@ -363,7 +364,7 @@ fn a_quota_is_graded_by_what_the_primary_reports() {
 }
 
 #[test]
-fn a_problem_of_the_entire_server_is_bad_for_each_tenant() {
+fn a_server_wide_problem_gives_each_tenant_a_bad_grade() {
     use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 
     for (kind, detail, condition) in [

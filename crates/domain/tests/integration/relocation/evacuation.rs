@@ -1,4 +1,4 @@
-//! Drains and recoveries that the registry runs, and tenants that are given up.
+//! Tests draining a group, recovering a lost group, and giving up a tenant of a lost group.
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::give_up::GiveUp;
@@ -189,7 +189,7 @@ fn a_recovery_replaces_the_drain_of_a_group_that_was_lost() {
 }
 
 #[test]
-fn an_empty_group_takes_over_the_whole_server() {
+fn recovery_into_an_empty_group_restores_the_entire_server() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     let preview = evacuation::preview(&world.state, Stamp(world.now), &name("vn-1")).unwrap();
@@ -202,7 +202,7 @@ fn an_empty_group_takes_over_the_whole_server() {
 
     world.run_until(&first, Goal::ReplaceServer);
     assert_refused(cancel(&mut world), "being replaced");
-    // The target's PostgreSQL restarts, which its agent reports.
+    // PostgreSQL restarts on the target, so the target's agent reports it as down.
     set_up(&mut world, "vn-2", false);
     world.run_until(&first, Goal::AdoptDatabase);
     assert_eq!(advance(&mut world), [first]);
@@ -218,7 +218,7 @@ fn an_empty_group_takes_over_the_whole_server() {
 }
 
 #[test]
-fn tenants_are_loaded_one_by_one_where_the_server_cannot_be_replaced() {
+fn tenants_are_recovered_one_by_one_if_the_target_server_cannot_be_replaced() {
     type Setup = fn(&mut TestCluster);
     let cases: [(&str, &[u64], Setup); 5] = [
         ("only some tenants", &[1, 1], |_| {}),
@@ -263,7 +263,7 @@ fn tenants_are_loaded_one_by_one_where_the_server_cannot_be_replaced() {
 }
 
 #[test]
-fn a_time_must_be_in_the_archive_and_after_the_tenant_arrived() {
+fn a_recovery_time_must_be_in_the_archive_and_after_the_tenant_joined_the_group() {
     for method in [Method::Server, Method::Archive] {
         let mut world = archiving();
         let time = world.now + HOUR;
@@ -280,7 +280,8 @@ fn a_time_must_be_in_the_archive_and_after_the_tenant_arrived() {
         let newest = std::mem::replace(&mut world.state, older);
         let late = recovery(method, Some(end + HOUR));
         assert_refused(start(&mut world, late.clone(), &[]), "not in the WAL archive");
-        // Since release 0.3, a time after the archive's last report is accepted, because the archive may have grown.
+        // Release 0.3 and later accept a time beyond the last reported end of the archive, because more WAL may have
+        // been archived after that report.
         world.state = newest.clone();
         start(&mut world, late, &[]).unwrap();
         world.state = newest;
@@ -314,7 +315,7 @@ fn a_tenant_that_the_archive_lacks_is_restored_from_its_backup() {
 }
 
 #[test]
-fn no_tenant_leaves_unless_the_server_was_replaced() {
+fn tenants_stay_on_the_lost_group_if_the_recovery_ends_before_the_target_server_is_replaced() {
     type Ending = fn(&mut TestCluster, &OperationId);
     let endings: [Ending; 3] = [
         |world, first| world.fail_at(first, Goal::RestoreServer, "WAL_MISSING"),
@@ -334,7 +335,7 @@ fn no_tenant_leaves_unless_the_server_was_replaced() {
 }
 
 #[test]
-fn a_stuck_replacement_blocks_the_other_tenants_until_its_target_is_fenced() {
+fn a_stuck_server_replacement_blocks_the_recovery_until_the_target_group_is_fenced() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     let [first] = advance(&mut world).try_into().unwrap();
@@ -356,7 +357,7 @@ fn give_up(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal>
 }
 
 #[test]
-fn a_tenant_of_a_fenced_group_is_given_up_and_its_name_is_free() {
+fn giving_up_a_tenant_requires_a_fenced_group_and_frees_the_tenants_name() {
     let mut world = archiving();
     world.back_up(1);
     assert_refused(give_up(&mut world, 1), "reeve group fence vn-1");

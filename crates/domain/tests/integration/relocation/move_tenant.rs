@@ -28,7 +28,8 @@ fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refus
     })
 }
 
-/// Returns the groups that have HBA rules for tenant 1. Also checks that `cache` has each group's admission version.
+/// Returns the groups that have HBA rules for tenant 1. Also checks that `cache` returns the correct admission version
+/// for each group.
 fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
     let state = &world.state;
     let mut found = Vec::new();
@@ -41,7 +42,7 @@ fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
 }
 
 #[test]
-fn the_copy_that_a_move_left_is_no_orphan_after_its_tenant_is_deleted() {
+fn the_database_copy_kept_by_a_move_is_not_an_orphan_after_its_tenant_is_deleted() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     assert_eq!(world.finish(&moved), Status::Done);
@@ -103,7 +104,7 @@ fn the_undo_of_a_restore_has_its_own_history_mark() {
 }
 
 #[test]
-fn health_says_that_an_offline_move_refuses_writes_until_its_switch() {
+fn health_shows_that_writes_are_refused_between_the_freeze_and_the_switch_of_an_offline_move() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     for (goal, is_frozen) in [(Goal::OpenDoors, false), (Goal::LoadDatabase, true), (Goal::DropRoles, false)]

@@ -1,4 +1,4 @@
-//! Online moves, and imports that follow their source.
+//! Tests online moves, and imports that keep receiving changes from their source database until the switch.
 
 use reeve_domain::backup::restore::Import;
 use reeve_domain::backup::{self, schedule};
@@ -76,7 +76,8 @@ fn import(world: &TestCluster, mode: SwitchMode) -> backup::Command {
     }))
 }
 
-/// Commands of earlier releases, with the fields that online moves added.
+/// Samples of the commands that have optional fields for online moves, with those fields set. Each sample comes with
+/// the name of its golden file.
 pub fn grown_commands() -> Vec<(&'static str, Command)> {
     let mut world = archiving();
     let moving = backup::Command::Move(order(OperationId::from_random(2), EVERY_OPTION));
@@ -137,7 +138,7 @@ fn resolution(world: &TestCluster) -> Resolution {
     resolve::of(&world.state, &world.state.tenants[&tenant(1)])
 }
 
-/// The resolution that watchers get with a change.
+/// Returns the new resolution of tenant 1 that the applied entry sends to watchers.
 fn watched(applied: &Applied) -> &Resolution {
     let resolved = applied.events.iter().find_map(|event| match event {
         Event::Resolves(resolution) if resolution.tenant == tenant(1) => Some(&**resolution),
@@ -157,7 +158,7 @@ fn report_facts(world: &mut TestCluster, agent: &str, change: impl FnOnce(&mut F
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
-/// Returns heartbeats of both agents, in which the agent of the open step reports that it is working on that step.
+/// Returns heartbeats from vn-1 and vn-2. The agent that runs the open step also reports progress on that step.
 fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) -> AgentLiveness {
     let report = world.report_of(id, Outcome::Done).unwrap();
     let mut liveness = world.liveness_of(&["vn-1", "vn-2"]);
@@ -177,7 +178,7 @@ fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) 
     liveness
 }
 
-/// One round of the leader's controller. Returns its last change.
+/// Runs one round of the leader's controller, which times out overdue steps. Returns the last entry that it applied.
 fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
     let mut last = None;
     for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
@@ -241,7 +242,7 @@ fn a_step_without_its_result_is_refused() {
 }
 
 #[test]
-fn an_obstacle_in_state_makes_the_move_offline_or_refuses_it() {
+fn if_the_registry_knows_of_an_obstacle_the_move_runs_offline_or_is_refused() {
     fn external_with(world: &mut TestCluster, group: &str) {
         world.state.external_groups.insert(name(group), ExternalGroup::default());
         report_facts(world, group, |facts| facts.external = external::facts().external);
@@ -348,7 +349,7 @@ fn the_plan_decides_between_online_offline_and_failure() {
 }
 
 #[test]
-fn a_plan_locks_nothing_and_stops_no_backup() {
+fn planning_a_move_neither_locks_the_tenant_nor_interrupts_a_backup() {
     let mut world = archiving();
     let backup = start_scheduled_backup(&mut world);
     let id = world.start(|operation| backup::Command::PlanMove(order(operation, AUTOMATIC))).unwrap();
@@ -379,7 +380,7 @@ fn the_switch_waits_for_its_window_or_its_operator() {
         world.now = 3 * HOUR - 1;
         set_hold(&mut world, &id, true);
         world.now += 1_000;
-        // A switch that has begun goes on when its window ends.
+        // A switch that has begun continues after the maintenance window has ended.
         assert_eq!(waits_for(&world, &id).is_empty(), switch_mode != SwitchMode::Manual);
         set_hold(&mut world, &id, false);
 
@@ -394,7 +395,7 @@ fn the_switch_waits_for_its_window_or_its_operator() {
 }
 
 #[test]
-fn only_the_open_attempt_of_a_step_can_hold_clients() {
+fn only_the_current_attempt_of_a_step_can_pause_clients() {
     let (mut world, id) = following(AUTOMATIC);
     let earlier = hold_order(&world, &id, true);
     step(&mut world, &id, Outcome::Retry);
@@ -408,7 +409,7 @@ fn only_the_open_attempt_of_a_step_can_hold_clients() {
 }
 
 #[test]
-fn the_hold_ends_however_the_pause_ends() {
+fn the_source_serves_clients_again_after_every_kind_of_interrupted_switch() {
     type Exit = fn(&mut TestCluster, &OperationId) -> Applied;
     let exits: [(Exit, Status, &str); 8] = [
         (|world, id| step(world, id, Outcome::Retry), Status::Running, ""),
@@ -480,7 +481,7 @@ fn the_hold_ends_however_the_pause_ends() {
 }
 
 #[test]
-fn a_rollback_undoes_the_sources_steps_before_the_targets() {
+fn a_rollback_undoes_the_steps_on_the_source_before_the_steps_on_the_target() {
     let (mut world, id) = following(AUTOMATIC);
     step(&mut world, &id, Outcome::Done);
     world.cancel(&id).outcome.unwrap();
@@ -520,7 +521,7 @@ fn following_changes_survives_restarts_and_an_outage_of_the_target_but_not_a_las
 }
 
 #[test]
-fn backups_go_on_while_a_move_follows_changes_and_only_scheduled_ones_give_way() {
+fn backups_run_during_an_online_move_and_the_switch_preempts_only_scheduled_backups() {
     let (mut world, id) = following(AUTOMATIC);
     world.now += 60 * DAY;
     let drill = world.start_verify(1, None, true);
@@ -547,7 +548,7 @@ fn a_move_that_follows_changes_does_not_count_towards_its_servers_limit() {
 }
 
 #[test]
-fn the_sources_last_backup_allows_a_move_back_and_the_target_still_needs_its_own() {
+fn the_final_backup_on_the_source_allows_a_move_back_but_a_backup_on_the_target_is_still_due() {
     let (mut world, id) = following(AUTOMATIC);
     world.now += HOUR;
     let closed = Stamp(world.now);
@@ -564,7 +565,7 @@ fn the_sources_last_backup_allows_a_move_back_and_the_target_still_needs_its_own
 }
 
 #[test]
-fn a_failed_last_backup_only_rules_out_a_move_back() {
+fn if_the_final_backup_fails_the_move_succeeds_but_a_move_back_is_impossible() {
     let (mut world, id) = following(AUTOMATIC);
     world.run_until(&id, Goal::UnpublishChanges);
     world.run_until(&id, Goal::TakeBackup);
@@ -606,7 +607,7 @@ fn a_suspension_survives_a_move_and_a_refused_rotation_suggests_cancelling_the_m
 }
 
 #[test]
-fn a_restored_registry_ends_the_hold_and_fences_the_agent() {
+fn a_registry_restore_unpauses_clients_and_refuses_the_agents_earlier_hold_request() {
     let (mut world, id) = following(AUTOMATIC);
     let hold = hold_order(&world, &id, true);
     set_hold(&mut world, &id, true);
@@ -648,7 +649,7 @@ fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
 }
 
 #[test]
-fn a_move_is_stalled_only_if_it_gets_no_closer_to_a_switch_that_is_allowed() {
+fn a_move_is_stalled_only_if_it_cannot_apply_changes_catch_up_or_switch() {
     let progress = |phase, remaining_ms, switch_attempts| {
         Some(MoveProgress { phase: Some(phase), remaining_ms, switch_attempts, ..MoveProgress::default() })
     };
@@ -674,7 +675,7 @@ fn a_move_is_stalled_only_if_it_gets_no_closer_to_a_switch_that_is_allowed() {
 }
 
 #[test]
-fn a_drain_moves_each_tenant_with_its_options() {
+fn a_drain_passes_its_options_to_the_move_of_each_tenant() {
     let mut world = archiving();
     world.backup(drain(MANUAL)).unwrap();
     assert_refused(world.backup(drain(AUTOMATIC)), "already");
@@ -693,7 +694,7 @@ fn a_drain_moves_each_tenant_with_its_options() {
 }
 
 #[test]
-fn an_import_that_follows_is_activated_after_its_copy_is_finished() {
+fn an_import_that_follows_its_source_activates_the_tenant_after_the_copy_is_finished() {
     let mut world = archiving();
     world.backup(import(&world, SwitchMode::Manual)).unwrap();
     let id = world.operation(9);

@@ -1,4 +1,4 @@
-//! Cordons, major upgrades, going back after one, and collation versions.
+//! Tests cordons, major upgrades, moving a tenant back after an upgrade, and collation versions.
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::retention::{self, KeptAs};
@@ -71,7 +71,7 @@ fn current(world: &TestCluster) -> &Evacuation {
     evacuation::get(&world.state, &name("vn-1")).unwrap()
 }
 
-/// Finishes the operations that run together, and returns them.
+/// Runs the controller, finishes the operations that are then running, and returns their ids.
 fn finish_wave(world: &mut TestCluster) -> Vec<OperationId> {
     let running = advance(world);
     for operation in &running {
@@ -193,7 +193,7 @@ fn an_upgrade_moves_in_waves_after_every_trial_has_passed_and_stops_at_a_failure
     assert_eq!(
         advance(&mut world),
         std::slice::from_ref(&third),
-        "the next wave waits until this one has ended"
+        "the next wave waits until the current wave has ended"
     );
     world.fail_at(&third, Goal::LoadDatabase, "NO_SPACE");
     assert!(advance(&mut world).is_empty());
@@ -202,7 +202,7 @@ fn an_upgrade_moves_in_waves_after_every_trial_has_passed_and_stops_at_a_failure
 }
 
 #[test]
-fn a_tenant_goes_back_to_the_older_version_while_its_source_is_kept() {
+fn a_tenant_can_move_back_to_the_older_version_while_its_source_database_is_kept() {
     let mut world = two_versions();
     assert_refused(start_move_back(&mut world, "", true), "no kept source");
     world.backup(upgrade("vn-2", 4, false)).unwrap();
@@ -232,7 +232,7 @@ fn a_tenant_goes_back_to_the_older_version_while_its_source_is_kept() {
 }
 
 #[test]
-fn members_with_different_collation_versions_raise_an_alert_and_are_no_target() {
+fn a_group_with_mixed_collation_versions_raises_an_alert_and_is_refused_as_an_upgrade_target() {
     let mut world = two_versions();
     let cases = [
         (Some(("153.120", "2.36")), None),

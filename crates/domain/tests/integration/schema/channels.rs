@@ -1,4 +1,5 @@
-//! Pushed schema channels: pushing again, chunk storage, placement, and the cluster version.
+//! Tests schema channels that are pushed to the registry: repeated pushes, the storage of file chunks, tenant
+//! placement, and the required cluster version.
 
 use reeve_domain::cluster::agent_record::{self, StatementBody};
 use reeve_domain::cluster::version;
@@ -39,9 +40,10 @@ fn create(world: &mut TestCluster, channel: &str, target: u32) -> Result<String,
 
 #[test]
 fn pushing_again_appends_new_versions_and_refuses_conflicts() {
-    // Columns: the pushed versions, flags, and the channel's versions afterwards or the refusal.
-    // `any-order`, `replace` and `layout` change the push. `onboarding` adds a tenant that is still being created,
-    // and `applied-2` adds a tenant at version 2.
+    // Columns: the pushed versions, flags, and the expected result. The result is either the channel's versions after
+    // the push, or part of the refusal.
+    // The flags `any-order`, `replace` and `layout` set options of the push. `onboarding` adds a tenant that is still
+    // being created, and `applied-2` adds a tenant at version 2.
     let cases: [(&str, &str, Result<&str, &str>); 19] = [
         ("a c e", "", Ok("a c e")),
         ("a~ c~ e~", "", Ok("a c e")),
@@ -100,7 +102,7 @@ fn pushing_again_appends_new_versions_and_refuses_conflicts() {
 }
 
 #[test]
-fn a_first_push_must_reach_the_version_that_tenants_have_from_a_folder() {
+fn a_first_push_must_include_the_versions_that_tenants_applied_from_an_agents_folder() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[("ehr", 3)]);
     create(&mut world, "ehr", 0).unwrap();
@@ -122,9 +124,10 @@ fn replace_is_not_suggested_when_a_tenant_prevents_it() {
 }
 
 #[test]
-fn down_scripts_repeatables_and_seeds_follow_later_pushes() {
+fn later_pushes_update_down_scripts_repeatables_and_seeds() {
     let mut world = pushed_world();
-    // Columns: the pushed down script of a, repeatables and seeds, and then what the channel has afterwards.
+    // The first three columns are pushed: the down script of version `a`, the repeatables and the seeds. The last
+    // column gives the channel's three values after the push.
     let steps = [
         (Some("d1"), "r1", Some("s1"), ("d1", "r1", "s1")),
         (Some("d2"), "r2 q", None, ("d2", "r2 q", "s1")),
@@ -217,7 +220,10 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
     const EMPTY: Folders = Some(&[]);
     const LAB_2: Folders = Some(&[("lab", 2)]);
     const LAB_5: Folders = Some(&[("lab", 5)]);
-    // Channel ehr is pushed. Columns: agent vn-1, agent vn-2, the wanted channel and version, the group or the refusal.
+    // Channel ehr is pushed to the registry. Channel lab exists only in agents' folders. `OLD` is an agent that is
+    // too old to report its folders.
+    // Columns: the folders of vn-1 and of vn-2, the new tenant's channel and version, and the expected group or
+    // refusal.
     let cases = [
         (OLD, EMPTY, "ehr", 3, Ok("vn-2")),
         (OLD, OLD, "ehr", 0, Err("upgrade agent vn-1")),
@@ -278,7 +284,7 @@ fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
 }
 
 #[test]
-fn a_long_migration_error_is_not_truncated_since_version_9() {
+fn a_long_migration_error_is_truncated_only_before_cluster_version_9() {
     for (cluster_version, kept) in [(version::RELEASE_0_1 - 1, 400), (version::RELEASE_0_1, 1_500)] {
         let mut world = TestCluster::with_regions(&["vn"]);
         world.state.cluster.version = cluster_version;

@@ -1,4 +1,4 @@
-//! Which tenants have HBA rules, at each step of each operation.
+//! Tests which tenants a group admits, that is, which tenants have HBA rules, at each step of an operation.
 
 use reeve_domain::group::admission::{self, VersionCache};
 use reeve_domain::machine::operation::Outcome;
@@ -18,7 +18,7 @@ fn shown(world: &TestCluster) -> String {
     tenants.collect()
 }
 
-/// Reports these outcomes, and returns the admission after each.
+/// Reports each outcome for the operation's current step. Returns the admitted tenants after each report.
 fn after(world: &mut TestCluster, serial: u64, outcomes: &[Outcome]) -> Vec<String> {
     let report = |outcome: &Outcome| {
         world.report(&world.operation(serial), *outcome).unwrap();
@@ -57,7 +57,7 @@ fn a_tenant_has_hba_rules_from_the_step_that_adds_them_to_the_step_that_removes_
 }
 
 #[test]
-fn the_version_changes_exactly_when_the_admission_does_and_the_cache_agrees() {
+fn the_cached_and_the_computed_version_change_exactly_when_the_admission_changes() {
     let (mut state, mut cache, mut changes) = (State::default(), VersionCache::default(), 0);
     for entry in full_log::entries() {
         let before = state.clone();
@@ -68,7 +68,7 @@ fn the_version_changes_exactly_when_the_admission_does_and_the_cache_agrees() {
                 && admission::tenants(&before, name).eq(admission::tenants(&state, name));
             let versions = (admission::version(&before, old), admission::version(&state, new));
             assert_eq!(versions.0 == versions.1, is_same, "{:?}", entry.command);
-            // A caller may pass an older State than the previous caller did.
+            // The cache must also return the right version when it is given an older State after a newer State.
             assert_eq!(cache.version(&state, new), versions.1);
             assert_eq!(cache.version(&before, old), versions.0);
             changes += usize::from(!is_same);

@@ -1,4 +1,4 @@
-//! Steps, checks, resolutions, placement and alerts follow a group's primary.
+//! Tests how a change of a group's primary affects steps, checks, resolutions, placement and alerts.
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::group::Endpoint;
@@ -60,7 +60,7 @@ fn an_open_step_waits_for_the_election_and_continues_on_the_new_primary() {
 }
 
 #[test]
-fn a_step_that_a_switchover_interrupts_has_not_failed() {
+fn a_step_interrupted_by_a_switchover_does_not_count_as_failed() {
     let mut world = TestCluster::hospital().with_standbys();
     world.create(4, "hue", "vn", None);
     let id = world.operation(4);
@@ -104,7 +104,7 @@ fn watchers_learn_of_readable_standbys_of_the_election_and_of_the_new_primary() 
 }
 
 #[test]
-fn only_the_primary_reports_findings_and_readiness_and_it_closes_its_predecessors_findings() {
+fn only_the_current_primary_reports_readiness_and_opens_or_closes_findings() {
     let mut world = TestCluster::hospital().with_standbys();
     let tenant = TenantId::from_random(1);
     let found = vec![ObservedFinding {
@@ -135,7 +135,7 @@ fn only_the_primary_reports_findings_and_readiness_and_it_closes_its_predecessor
 }
 
 #[test]
-fn a_tenant_is_not_placed_without_a_primary_or_with_a_standby_in_a_region_that_it_does_not_allow() {
+fn placement_skips_a_group_that_has_a_standby_in_a_disallowed_region_or_has_no_primary() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]).with_standbys();
     world.add_standby("eu-2", "eu");
     let refused = world.create(1, "cho-ray", "vn", None).outcome.unwrap_err();

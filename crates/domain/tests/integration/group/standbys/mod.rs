@@ -1,4 +1,4 @@
-//! What a group's standbys and its change of primary mean for the rest of State.
+//! Tests how standbys and changes of primary affect the rest of State.
 
 mod admission;
 mod follows_primary;

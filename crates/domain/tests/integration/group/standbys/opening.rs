@@ -16,7 +16,8 @@ fn world(has_standbys: bool) -> TestCluster {
     if has_standbys { world.with_standbys() } else { world }
 }
 
-/// Whether each tenant is served. Also checks that an unserved one is marked as changing its primary.
+/// Returns whether each tenant is served. Also checks that a tenant that is not served is marked as changing its
+/// primary.
 fn serving(world: &TestCluster) -> [bool; 2] {
     [1, 2].map(|serial| {
         let resolution = resolve::of(&world.state, &world.state.tenants[&TenantId::from_random(serial)]);
@@ -29,8 +30,8 @@ fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied 
     world.say_as(Actor::Pilot, confirm_admission(agent, revision))
 }
 
-/// Counts the events that tell watchers that a tenant is served. Only an event with the entry's own revision counts,
-/// because an older revision would not replace a watcher's cached resolution.
+/// Counts the events that notify watchers that a tenant is served. An event counts only if it carries the revision of
+/// the applied entry. With an older revision, the event would not replace a watcher's cached resolution.
 fn announced(applied: &Applied) -> usize {
     let is_new =
         |event: &&Event| matches!(event, Event::Resolves(r) if r.serves() && r.modified == applied.revision);
@@ -38,7 +39,7 @@ fn announced(applied: &Applied) -> usize {
 }
 
 #[test]
-fn tenants_resolve_to_a_new_primary_once_it_has_confirmed_its_own_promotion() {
+fn tenants_resolve_to_a_new_primary_once_it_has_confirmed_the_revision_of_its_promotion() {
     let mut world = world(true);
     world.announce_current_agents();
     let before = world.advance(elect()).revision;
@@ -52,7 +53,7 @@ fn tenants_resolve_to_a_new_primary_once_it_has_confirmed_its_own_promotion() {
 }
 
 #[test]
-fn a_resume_and_an_unfence_wait_for_their_own_confirmation() {
+fn after_a_resume_or_unfence_tenants_are_served_once_the_agent_confirms_that_revision() {
     for has_standbys in [false, true] {
         let mut world = world(has_standbys);
         world.announce_current_agents();
@@ -75,7 +76,7 @@ fn a_resume_and_an_unfence_wait_for_their_own_confirmation() {
 }
 
 #[test]
-fn an_older_agent_is_not_waited_for_and_gets_no_short_lease() {
+fn with_an_older_agent_no_confirmation_is_needed_and_a_short_lease_is_refused() {
     let mut world = world(true);
     world.suspend_and_resume(1);
     assert!(serving(&world) == [true, true] && world.state.openings.is_empty());

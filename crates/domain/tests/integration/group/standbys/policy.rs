@@ -1,4 +1,5 @@
-//! Zones in placement, maintenance windows, restarts after an update, and the requester in a group's history.
+//! Tests placement by zone, maintenance windows, and restarts after a PostgreSQL update. Also tests that a group's
+//! history records who requested a change of primary.
 
 use reeve_domain::group::config::{SettingState, SettingStatus, Status, next_to_restart};
 use reeve_domain::group::policy::{Edit, only_zone};
@@ -127,7 +128,7 @@ fn after_an_update_the_standbys_restart_and_then_the_primary_switches_over() {
 }
 
 #[test]
-fn a_wal_level_change_for_streams_causes_a_restart_only_in_a_maintenance_window() {
+fn raising_wal_level_to_logical_causes_a_restart_only_in_a_maintenance_window() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     let next = |world: &TestCluster| {
         let group = &world.state.groups[&name("vn-1")];

@@ -1,4 +1,4 @@
-//! A restart goes through a group's members one at a time.
+//! A group restart restarts the members one at a time.
 
 use reeve_domain::group::config::{Status, next_to_restart};
 use reeve_domain::group::replication::{Observation, Report, Role, StandbyStatus};
@@ -6,8 +6,8 @@ use reeve_domain::{Command, Epoch};
 
 use crate::fixture::{TestCluster, name};
 
-/// Returns the member to restart next, or an empty string. `standbys` describes vn-2 and vn-3: `None` if the agent
-/// does not report, otherwise whether the standby streams.
+/// Returns the member to restart next, or an empty string. `standbys` gives whether vn-2 and vn-3 are streaming.
+/// `None` means that the standby's agent sends no reports.
 fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
     let report = |role| Report { epoch: Epoch(1), role, ..Report::default() };
     let (mut primary, mut seen) = (report(Role::Primary), Observation::default());
@@ -23,7 +23,7 @@ fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
 }
 
 #[test]
-fn standbys_restart_first_and_the_primary_only_when_they_stream_again() {
+fn the_primary_restarts_only_after_the_standbys_have_restarted_and_stream_again() {
     let mut world = TestCluster::with_regions(&["vn"]).with_standbys();
     let (streams, stalled) = (Some(true), Some(false));
     assert_eq!(next(&world, [streams, streams]), "");

@@ -12,7 +12,7 @@ use crate::cluster::registry_restore::agent_records::merged;
 use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{TestCluster, name};
 
-/// The records that a member of vn-1 holds in this State.
+/// Returns the records that the registry would send from `state` to the agent of `member` in group vn-1.
 fn records(state: &State, member: &str) -> Vec<Statement> {
     let group = &state.groups[&name("vn-1")];
     let tenants = state.placed[&group.name].iter().filter_map(|id| of_tenant(state, &group.name, id));

@@ -32,7 +32,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
 }
 
 #[test]
-fn a_tenant_can_move_to_a_newly_allowed_region_and_a_region_with_its_data_cannot_be_disallowed() {
+fn a_tenants_allowed_regions_must_include_a_moves_target_and_every_region_that_holds_its_data() {
     let mut world = archiving();
     let archived = report(&world, "vn-1", &[(1, 2)]);
     send(&mut world, archived);
@@ -58,7 +58,7 @@ fn a_tenant_can_move_to_a_newly_allowed_region_and_a_region_with_its_data_cannot
 }
 
 #[test]
-fn a_region_can_be_disallowed_only_if_no_store_or_store_copy_there_has_the_tenants_backups() {
+fn a_region_cannot_be_disallowed_while_a_store_or_store_copy_in_it_holds_the_tenants_backups() {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     allow(&mut world, "vn eu").unwrap();
@@ -73,7 +73,7 @@ fn a_region_can_be_disallowed_only_if_no_store_or_store_copy_there_has_the_tenan
 }
 
 #[test]
-fn only_a_tenant_that_is_alone_becomes_dedicated() {
+fn a_tenant_can_become_dedicated_only_if_it_is_alone_on_its_group() {
     let mut world = cluster();
     let class = |number, class| Set { class: Some(class), ..unchanged(number) };
     assert_refused(set(&mut world, class(1, Class::Dedicated)), "shares group vn-1 with bach-mai");
@@ -111,7 +111,7 @@ fn a_refused_limit_rejects_the_whole_update() {
 }
 
 #[test]
-fn a_quota_that_is_already_reached_is_refused_unless_it_is_looser_than_the_present_one() {
+fn a_quota_below_the_database_size_is_refused_unless_it_loosens_the_current_quota() {
     let mut world = cluster();
     upgrade_agents(&mut world);
     assert_refused(set(&mut world, quota(20, false, None)), "at least 8.0 MiB");

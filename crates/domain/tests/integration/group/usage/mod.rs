@@ -1,4 +1,4 @@
-//! Tenants' limits, and what follows from agents' reports of disks and load.
+//! Tests tenants' limits, and the decisions that the registry bases on agents' reports of disk space and load.
 
 mod limits;
 mod rebalance;
@@ -73,7 +73,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// The part of the full log in which a tenant gets limits and a group runs short of capacity.
+/// Adds entries to the sample log in `full_log`. They give a tenant limits, and mark a group as short of capacity.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     let served = world.state.tenants.values().find(|tenant| tenant.has_database());

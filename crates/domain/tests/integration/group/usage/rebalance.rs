@@ -100,11 +100,11 @@ fn a_tenant_moves_within_its_regions_and_a_second_plan_is_empty() {
     let start = |operation| backup::Command::Move(order(operation, Options::default()));
     let moving = fleet.world.start(start).unwrap();
     fleet.world.run_until(&moving, Goal::LoadDatabase);
-    assert_eq!(fleet.plan(), "", "a move in progress counts on its target");
+    assert_eq!(fleet.plan(), "", "a tenant that is being moved counts towards its target group");
 }
 
 #[test]
-fn a_tenant_with_an_approval_is_chosen_first() {
+fn a_preferred_tenant_is_moved_first() {
     let mut fleet = Fleet::new();
     fleet.request.preferred.insert(tenant(1));
     assert_eq!(fleet.plan(), MOVE.replace("bach-mai", "cho-ray"));
@@ -156,7 +156,7 @@ fn another_region_is_used_only_if_the_tenant_and_the_request_allow_it() {
 }
 
 #[test]
-fn what_prevents_a_move_is_named() {
+fn the_plan_names_the_obstacle_to_a_move() {
     type Change = fn(&mut Fleet);
     let cases: [(Change, &str); 12] = [
         (|fleet| _ = fleet.world.state.cordoned.insert(name("vn-2")), "but group vn-2 is cordoned"),

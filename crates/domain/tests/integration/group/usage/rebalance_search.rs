@@ -65,10 +65,10 @@ fn few_moves_even_out_size_and_load() {
         ("the groups are already even", "10 10 | 20", ""),
         ("the difference is within the tolerance", "50 45 5 | 85", ""),
         ("the difference does not exceed the minimum size gap", "1 |", ""),
-        ("one large move, not many small", "5 5 5 5 5 5 30 |", "30>1"),
+        ("one large move is preferred to many small moves", "5 5 5 5 5 5 30 |", "30>1"),
         ("each empty group gets one tenant", "10 10 10 | |", "10>1 10>2"),
-        ("a lone tenant would only change places", "100 |", ""),
-        ("small tenants do not make up for a huge one", "100 2 2 2 2 |", ""),
+        ("moving the only tenant would just move the imbalance", "100 |", ""),
+        ("moving the small tenants would not offset the huge tenant", "100 2 2 2 2 |", ""),
         ("the sizes are even, but the load is not", "1/2000 2/2000 10 | 13", "1>1"),
         ("the load is too low to justify a move", "5/100 5/100 | 10", ""),
         ("a move that evens out both size and load is preferred", "21/1000 20 9/1000 | 10", "21>1"),
@@ -94,7 +94,7 @@ fn moves_respect_the_targets_capacity() {
 }
 
 #[test]
-fn a_plan_says_that_it_was_cut_short() {
+fn a_plan_reports_that_max_moves_cut_it_short() {
     let regions = [name("vn")];
     let (groups, tenants) = (vec![group(&regions[0]); 2], tenants("9 9 9 9 |", &regions));
     for (max_moves, is_limited) in [(1, true), (2, false)] {
@@ -124,7 +124,7 @@ fn ten_thousand_tenants_need_few_checks() {
 
 proptest! {
     #[test]
-    fn a_plan_keeps_every_rule_and_a_second_one_is_empty(
+    fn a_plan_obeys_every_rule_and_a_second_plan_is_empty(
         disks in prop::collection::vec((0..2_usize, prop::option::of(1..4_u64)), 1..6),
         rows in prop::collection::vec((0..6_usize, 0..50_u64, 0..2_000_u64, any::<bool>(), 0..5_u8), 0..40),
         room in prop::option::of((0..4_usize, 0..100_u64)),
@@ -155,8 +155,8 @@ proptest! {
             prop_assert!(arriving().count() <= room_databases);
             prop_assert!(arriving().map(|other| tenants[other.tenant].usage.bytes).sum::<u64>() <= room_bytes);
         }
-        // Expect an empty second plan only if room is unlimited. Otherwise the first plan's moves free up room
-        // that a second plan may use.
+        // Expect an empty second plan only if the groups' capacity is unlimited. Otherwise the first plan's moves
+        // free up capacity that a second plan may use.
         if room.is_none() {
             prop_assert_eq!(search(&groups, &after(&tenants, &found), NO_LIMIT, &mut check).moves, vec![]);
         }

@@ -43,7 +43,7 @@ fn load_of(report: &mut Report, number: u64) -> &mut Load {
 }
 
 #[test]
-fn a_disk_is_judged_by_its_free_space_and_its_forecast() {
+fn a_disks_level_depends_on_its_free_space_and_its_forecast() {
     for (free_gib, full_in_h, level) in [
         (60, Some(1), Level::Ok),
         (40, Some(30), Level::Ok),
@@ -59,7 +59,7 @@ fn a_disk_is_judged_by_its_free_space_and_its_forecast() {
 }
 
 #[test]
-fn the_forecast_follows_the_last_hour() {
+fn the_forecast_is_based_on_the_last_hour() {
     let forecast = |until_s: u64, free: fn(u64) -> u64| {
         let mut trend = Trend::default();
         (0..=until_s).step_by(5).fold(None, |_, second| trend.add(second, free(second)))
@@ -176,7 +176,7 @@ fn each_usage_alert_is_raised_at_its_threshold() {
 }
 
 #[test]
-fn tenants_are_ranked_by_the_load_of_all_members() {
+fn tenants_are_ranked_by_their_total_load_on_the_primary_and_the_standbys() {
     let mut world = TestCluster::hospital();
     world.report_member("vn-1", |_| {});
     world.add_standby("vn-2", "vn");

@@ -22,11 +22,13 @@ fn finish(world: &mut TestCluster, serial: u64) -> Applied {
     std::iter::from_fn(|| world.report(&id, Outcome::Done)).last().unwrap()
 }
 
-/// This is a quirk, but it must stay: every release behaves this way, and nodes of two releases must agree on events.
+/// If one change both ends and archives an operation, watchers get no event for that operation. This quirk must stay.
+/// Every release has it, and nodes that run different releases must produce the same events.
 #[test]
 fn an_operation_archived_by_the_change_that_ends_it_has_no_event() {
     let mut world = TestCluster::hospital();
-    // All later operations end at the same log time, so among them the one with the lowest id is archived first.
+    // The clock does not advance after this, so all operations below end at the same time. Such ties are archived in
+    // order of id, lowest first.
     world.now += 1;
     for serial in (1_000..).take(ENDED_MAX) {
         scan(&mut world, serial);

@@ -1,4 +1,5 @@
-//! Queue order: operations wait for their tenant, server and region, and the most urgent starts first.
+//! Tests the queue of operations. An operation waits while its tenant is busy, or while its server or region is at the
+//! limit of running operations. The most urgent operation starts first.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +81,7 @@ fn an_operation_on_a_busy_tenant_is_refused_unless_the_caller_asks_to_queue() {
         "a queued operation has no open step"
     );
 
-    // The first operation's last report starts the second in the same change, and watchers get an event.
+    // The report that finishes operation 2 also starts operation 4, and watchers get an event for operation 4.
     world.report(&world.operation(2), Outcome::Done);
     let last = world.report(&world.operation(2), Outcome::Done).unwrap();
     assert_eq!((status(&world, 2), status(&world, 4)), (Status::Done, Status::Running));
@@ -227,7 +228,7 @@ fn a_rotation_that_waits_for_clients_does_not_count_towards_the_limit() {
 }
 
 #[test]
-fn a_rotation_for_a_leak_starts_first_and_a_cancelled_rotation_drops_its_password() {
+fn the_rotation_of_a_leaked_password_starts_first_and_a_cancelled_rotation_discards_its_new_password() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -242,8 +243,8 @@ fn a_rotation_for_a_leak_starts_first_and_a_cancelled_rotation_drops_its_passwor
     assert!(world.state.operations[&world.operation(14)].wanted.is_some());
     world.cancel(&world.operation(14)).outcome.unwrap();
     assert_eq!(world.state.operations[&world.operation(14)].wanted, None);
-    // A rotation cannot queue behind one that has not published its password yet, because both passwords would
-    // have the same version.
+    // A new password gets the version after the tenant's current version. Rotation 13 has not published its password
+    // yet, so a second rotation would get the same version, and is refused.
     let refused = rotate(&mut world, 15, 3, false, QUEUE).outcome;
     assert!(matches!(refused, Err(Refusal::OperationInProgress { .. })), "{refused:?}");
     world.report(&world.operation(13), Outcome::Done);
@@ -305,7 +306,8 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     let held = &world.state.tenants[&tenant];
     assert_eq!((life(&world, 1), held.operation.clone()), ("active", Some(world.operation(11))));
 
-    // Another operation's last report starts the deletion, and watchers see that the tenant is no longer served.
+    // The report that finishes scan 11 also starts the queued deletion. Watchers get an event that the deleted tenant
+    // is no longer served.
     world.delete(14, "ward-2", "ward-2").outcome.unwrap();
     world.report(&world.operation(11), Outcome::Done);
     let last = world.report(&world.operation(11), Outcome::Done).unwrap();
@@ -357,7 +359,7 @@ fn an_operation_inherits_the_priority_of_one_queued_behind_it() {
 }
 
 #[test]
-fn a_leak_makes_a_queued_rotation_urgent_instead_of_adding_another() {
+fn reporting_a_leaked_password_makes_the_queued_rotation_urgent_and_adds_no_second_rotation() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -457,7 +459,7 @@ fn a_regions_limit_does_not_count_operations_on_silent_agents() {
 }
 
 #[test]
-fn the_controller_starts_no_more_than_the_regions_limit() {
+fn the_controller_does_not_exceed_a_regions_limit() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
@@ -531,7 +533,8 @@ fn queues_are_bounded() {
     let refused = scan(&mut world, 50, 1, QUEUE).outcome.unwrap_err();
     assert!(refused.to_string().starts_with("8 operations of tenant t_"), "{refused}");
 
-    // State does not remember a `QueueFull` refusal, so the same request succeeds once the queue has space.
+    // A repeated request ID normally gets the stored answer. State does not store a `QueueFull` refusal, so the same
+    // request succeeds once the queue has space.
     let late = |world: &mut TestCluster| {
         let order =
             Scan { tenant: TenantId::from_random(1), operation: OperationId::from_random(51), turn: QUEUE };
@@ -543,7 +546,7 @@ fn queues_are_bounded() {
 
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.limit(1, 64);
-    // A server holds at most 2000 databases, so the region needs more servers.
+    // Filling the fleet's queue takes over 10000 new tenants. A server holds at most 2000 databases, so add servers.
     for number in 2..=6 {
         let agent = format!("vn-{number}");
         world.enrol(&agent, "vn");

@@ -1,7 +1,7 @@
 //! Property tests of the queue, with random requests, reports, cancellations and limits.
 //!
-//! The properties: no operation stays queued if it could start, no tenant has two running operations, no limit is
-//! exceeded, and all operations finish.
+//! The tests check that no operation stays queued if it could start, that no tenant has two running operations, that
+//! no limit is exceeded, and that all operations finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +83,8 @@ fn play(world: &mut TestCluster, act: &QueueAction, serial: u64) {
     }
 }
 
-/// Checks that no queued operation could start and that no tenant has two running. Returns each server's running count.
+/// Checks that no queued operation could start, and that no tenant has two running operations. Returns the number of
+/// running operations on each server.
 fn check(world: &TestCluster) -> BTreeMap<String, u32> {
     let state = &world.state;
     let queued: BTreeSet<OperationId> = state.queued.iter().map(|(_, _, id)| id.clone()).collect();
@@ -130,7 +131,7 @@ proptest! {
         world.limit(2, 2);
         let mut before = BTreeMap::new();
         for (serial, act) in (100..).zip(&acts) {
-            // Half of the entries have the same timestamp as the one before.
+            // Every second log entry has the same timestamp as the previous entry.
             world.now += serial % 2;
             play(&mut world, act, serial);
             let now = check(&world);
@@ -151,7 +152,8 @@ proptest! {
             check(&world);
         }
         let left: Vec<_> = world.state.open_operations().map(|o| (o.id.clone(), o.status)).collect();
-        // Operations may be left only if one is stuck, which also holds up its tenant's queued operations.
+        // All operations must have finished, unless an operation is stuck. A stuck operation also blocks the queued
+        // operations of its tenant.
         let stuck = world.state.open_operations().any(|o| o.status == Status::Stuck);
         prop_assert!(left.is_empty() || stuck, "{left:?}");
     }

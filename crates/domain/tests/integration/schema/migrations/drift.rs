@@ -1,4 +1,4 @@
-//! When drift checks run, and what is kept of their results.
+//! Tests when drift checks run, and how State stores their results.
 
 use reeve_domain::machine::operation::{Outcome, StepResult};
 use reeve_domain::monitoring::alert::Kind;
@@ -28,7 +28,7 @@ pub(super) fn found(count: u32) -> StepResult {
 }
 
 #[test]
-fn daily_checks_run_two_per_group_on_agents_that_support_them() {
+fn daily_checks_run_two_at_a_time_per_group_and_only_on_agents_that_support_them() {
     let mut world = cluster();
     announce(&mut world, "eu-1", &[]);
     assert!(overdue_drift_checks(&world.state, Stamp(world.now)).is_empty());
@@ -50,7 +50,7 @@ fn daily_checks_run_two_per_group_on_agents_that_support_them() {
 }
 
 #[test]
-fn drift_stays_reported_until_a_check_finds_none() {
+fn drift_stays_reported_until_a_check_finds_no_differences() {
     let mut world = cluster();
     let check = start_check(&mut world, 1);
     report(&mut world, &check, found(40));

@@ -1,4 +1,4 @@
-//! Channels whose migrations are code: their templates, versions and rollouts.
+//! Tests the templates, versions and rollouts of channels that migrate by running a command instead of SQL files.
 
 use reeve_domain::ids::RolloutId;
 use reeve_domain::machine::operation::{self, Goal, Outcome, Report};
@@ -71,7 +71,7 @@ fn holder(world: &TestCluster, tenant: &TenantId) -> OperationId {
 }
 
 #[test]
-fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
+fn a_template_tenant_is_never_active_and_is_removed_whichever_step_fails() {
     for failing in 0..=9 {
         let mut world = empty();
         world.say(Command::Migration(build(&world, 50, "r1"))).outcome.unwrap();
@@ -93,7 +93,7 @@ fn a_template_is_never_active_and_leaves_nothing_wherever_it_fails() {
 }
 
 #[test]
-fn a_template_goes_where_the_channel_has_tenants_and_needs_a_new_agent() {
+fn a_template_is_built_on_a_group_with_the_channels_tenants_and_its_agent_must_support_run_command() {
     let mut world = with_tenants();
     assert!(refusal(world.say(Command::Migration(build(&world, 50, "r6")))).contains("name a new version"));
     world.say(Command::Migration(build(&world, 50, "r7"))).outcome.unwrap();
@@ -149,13 +149,13 @@ fn a_failed_command_counts_against_the_budget_and_can_be_skipped() {
     assert_eq!(versions(&world), [7, 7, 7]);
 }
 
-/// The version that a tenant created now would be loaded at.
+/// Returns the schema version that a new tenant would get.
 fn for_new_tenants(world: &TestCluster) -> u32 {
     for_onboarding(&world.state, &world.state.tenants[&tenant(3)])
 }
 
 #[test]
-fn an_aborted_version_serves_neither_new_tenants_nor_the_next_template() {
+fn an_aborted_version_is_not_used_for_new_tenants_or_for_the_next_template() {
     for migrated in [0, 1] {
         let mut world = with_tenants();
         let one_job = Exec { jobs: 1, ..order(7, "r7") };
@@ -179,7 +179,7 @@ fn an_aborted_version_serves_neither_new_tenants_nor_the_next_template() {
 }
 
 #[test]
-fn a_version_that_failed_in_every_tenant_serves_new_ones_only_after_a_retry() {
+fn a_version_that_failed_in_every_tenant_is_used_for_new_tenants_only_after_a_successful_retry() {
     let mut world = with_tenants();
     let mut tolerant = order(7, "r7");
     tolerant.start.max_failures = Budget::Percent(100);
@@ -209,7 +209,7 @@ fn only_the_newest_dumps_and_those_in_use_are_kept() {
 }
 
 #[test]
-fn code_and_sql_files_do_not_mix() {
+fn a_channel_cannot_mix_migration_commands_and_sql_files() {
     let mut world = with_tenants();
     let migrate = migrate::Request {
         tenant: tenant(1),

@@ -1,6 +1,6 @@
 //! A model of one host: its agent, the guard that kills a primary whose lease has expired, and their files.
 //!
-//! The agent takes one small step at a time, so that a fault can come between any two.
+//! The agent takes one small step at a time, so that a fault can occur between any two steps.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,11 @@ const CALL_TIMEOUT_MS: u64 = 1_500;
 /// The agent kills a PostgreSQL that has not answered for this long.
 const UNRESPONSIVE_MS: u64 = 5_000;
 
-/// A deliberate mistake, to show that the checks can fail.
+/// A bug that a test deliberately puts into the agent, to show that the simulation's checks can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     IgnoresLease,
-    /// The agent reports a WAL position that leaves out WAL that is flushed but not yet replayed.
+    /// The agent reports its WAL position before replay has ended. The position omits the WAL that is not yet replayed.
     ReportsBeforeReplayEnds,
 }
 
@@ -36,11 +36,12 @@ pub struct Host {
     /// When the primary's lease expires. Both the registry's answers and the standbys' acknowledgements extend it.
     pub deadline: u64,
     pub is_guard_armed: bool,
-    /// Whether the agent's last step missed a divergence, because its WAL and the leader's share a timeline number.
+    /// Whether the agent's last step failed to notice that the local WAL has diverged from the leader's WAL. This
+    /// happens when both histories use the same timeline number.
     pub is_misled: bool,
 }
 
-/// What survives a restart of the agent.
+/// The agent's state on disk, which survives a restart.
 #[derive(Debug, Default)]
 pub struct Saved {
     pub epoch: Epoch,
@@ -50,7 +51,7 @@ pub struct Saved {
     pub reinit: Revision,
 }
 
-/// What the agent keeps in memory, and loses when it restarts.
+/// The agent's state in memory, which is lost in a restart.
 #[derive(Debug, Default)]
 pub struct Agent {
     topology: Option<Topology>,
@@ -71,12 +72,12 @@ struct Call {
     role: Role,
 }
 
-/// What the agent tracks while PostgreSQL is a primary.
+/// The state that the agent tracks while PostgreSQL is a primary.
 #[derive(Debug, Default)]
 struct Supervision {
-    /// When each recent heartbeat began, and the length of the WAL after it.
+    /// For each recent heartbeat: the time at which it began, and the length of the WAL after it was written.
     heartbeats: Vec<(u64, usize)>,
-    /// When each standby last had all heartbeats.
+    /// For each standby: the last time at which it had flushed the newest heartbeat.
     current_at: [Option<u64>; HOSTS],
     /// The WAL length that a new quorum must flush before the agent reports that quorum as confirmed.
     marker: Option<usize>,
@@ -88,7 +89,7 @@ impl Host {
         self.agent.topology.as_ref()?.leader
     }
 
-    /// Kills a primary whose lease has expired. The guard does so at the last moment that the protocol allows.
+    /// Kills a primary whose lease has expired. The modelled guard acts at the last moment that the protocol allows.
     pub fn run_guard(&mut self) {
         let is_expired = self.is_guard_armed && self.now >= self.deadline;
         if is_expired && self.bug != Some(Bug::IgnoresLease) && self.postgres.primary().is_some() {

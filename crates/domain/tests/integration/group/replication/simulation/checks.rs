@@ -1,4 +1,4 @@
-//! The properties that every run must have.
+//! Checks the invariants that must hold in every run of the simulation.
 
 use reeve_domain::group::replication::{Cause, Decision, Durability, Phase, Transition};
 
@@ -15,7 +15,7 @@ pub enum Violation {
         commit: Commit,
         primary: usize,
     },
-    /// This standby follows a primary whose timeline has the same number as its own but a different history.
+    /// This standby and its primary have the same timeline number, but different histories.
     TimelineReused(usize),
     NoRecovery(Decision),
 }
@@ -36,8 +36,10 @@ impl Commit {
 }
 
 impl World {
-    /// Checks that at most one member accepts writes. A primary whose guard is late does not count if no quorum
-    /// streams from it, because it cannot commit.
+    /// Checks that at most one member accepts writes.
+    ///
+    /// If a guard is late, its primary keeps running after the lease has expired. Such a primary counts as a writer
+    /// only if a quorum of standbys streams from it. Without a quorum, it cannot commit.
     pub fn check_one_writer(&self) -> Result<(), Violation> {
         let mut writers = (0..HOSTS).filter(|index| {
             self.hosts[*index].postgres.primary().is_some_and(|primary| {
@@ -55,7 +57,7 @@ impl World {
         }
     }
 
-    /// A primary has every acknowledged commit.
+    /// Checks that the primary's WAL contains every acknowledged commit.
     pub fn check_commits(&self, primary: usize) -> Result<(), Violation> {
         let postgres = &self.hosts[primary].postgres;
         let is_overruled = postgres.primary().is_some_and(|primary| primary.is_overruled);
@@ -65,8 +67,10 @@ impl World {
         }
     }
 
-    /// Exempts from the checks what an operator has accepted. A forced failover may lose any commit, and cannot stop an
-    /// unreachable primary. Under asynchronous durability, a failover may lose commits that waited for no standby.
+    /// Makes the checks ignore the risks that an operator has accepted.
+    ///
+    /// A forced failover may lose any commit, and may leave an unreachable primary running. Under asynchronous
+    /// durability, a failover may lose commits that did not wait for a standby.
     pub fn excuse_accepted_loss(&mut self, transition: &Transition) {
         let (replication, old) = (&self.registry.replication, &self.registry.group.primary);
         let (Transition::Promote { candidate, .. }, Phase::Promoting { election, .. }) =
@@ -104,7 +108,7 @@ impl World {
             })
     }
 
-    /// A group may stay down only if every copy of its data is gone.
+    /// Checks a group that has not recovered. This is a violation unless every copy of the group's data is gone.
     pub fn check_outage(&mut self) -> Result<(), Violation> {
         let members = self.registry.members();
         if self.faults.has_lost_data

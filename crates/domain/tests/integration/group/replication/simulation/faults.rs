@@ -9,20 +9,20 @@ use super::world::World;
 use super::{HOSTS, Random};
 use crate::group::replication::fixture::failover;
 
-/// The registry's index, after those of the hosts.
+/// The registry's index in the arrays that have one entry per host and a last entry for the registry.
 pub const REGISTRY: usize = HOSTS;
 
-/// When each fault ends, in true time.
+/// When each fault ends. The times are by the simulation's clock, not by a host's clock.
 #[derive(Default)]
 pub struct Faults {
-    /// The host is powered off or frozen. For the registry, this means that it has no quorum.
+    /// Until this time, the host is powered off or frozen. The registry's entry means that the registry has no quorum.
     pub host_stopped_until: [u64; HOSTS + 1],
     pub agent_down_until: [u64; HOSTS],
     /// The guard does not run until this time. After a host thaws, PostgreSQL may run before its guard does.
     pub guard_late_until: [u64; HOSTS],
     /// Network cuts, indexed by sender and then by receiver.
     pub cut_until: [[u64; HOSTS + 1]; HOSTS + 1],
-    /// Reports and answers are lost, delayed and reordered.
+    /// Until this time, the network loses, delays and reorders some of the agents' reports and the registry's answers.
     pub unreliable_until: u64,
     /// Ticks between two faults, on average.
     interval: u64,
@@ -62,7 +62,8 @@ impl World {
         self.log(format!("{victim} (other {other}, until {until}): {fault}"));
     }
 
-    /// Fails over from a running primary that is unreachable, so that only the leases prevent two writers.
+    /// Sometimes cuts a running primary off from the registry and requests a failover. The primary cannot be told to
+    /// stop, so only the expiry of its lease prevents two writers.
     fn fail_over_unreachable_primary(&mut self) {
         let primary = self.registry.primary();
         let is_quiet = |report: &Report| report.quiet_ms > LEASE_MS;
@@ -99,8 +100,8 @@ impl World {
             }
             4 => {
                 faults.host_stopped_until[victim] = until;
-                // Delay the guard only if commits wait for standbys. Otherwise Reeve does not promise a single writer
-                // while the guard is late.
+                // Delay the guard only under synchronous replication. If commits do not wait for standbys, Reeve does
+                // not promise a single writer while the guard is late.
                 let quorums = host.postgres.primary().into_iter().flat_map(|primary| &primary.quorums);
                 if quorums.chain([&host.saved.quorum]).all(|quorum| quorum.synchronous) {
                     faults.guard_late_until[victim] = until + 500;
@@ -209,7 +210,7 @@ impl World {
     }
 
     /// Forces a failover, as an operator would, if the old primary has lost its data and the standbys may lack commits.
-    /// No other outage may need an operator. Returns whether it forced one.
+    /// The group must recover from every other outage without an operator. Returns whether a failover was forced.
     pub fn force_failover_after_data_loss(&mut self) -> bool {
         let has_data = |index: &usize| self.hosts[*index].postgres.is_consistent();
         let is_unsafe = matches!(

@@ -1,6 +1,6 @@
-//! A seeded simulation of one group: the real planner against a model of agents and PostgreSQL.
+//! A seeded simulation of one group. It runs the real failover planner against a model of agents and PostgreSQL.
 //!
-//! `SIM_SEEDS=20000` runs more seeds. `SIM_SEED=7 SIM_SEEDS=1` replays one and prints its events.
+//! `SIM_SEEDS=20000` runs more seeds. `SIM_SEED=7 SIM_SEEDS=1` replays seed 7 and prints its events.
 
 mod agent;
 mod checks;

@@ -6,7 +6,7 @@ use super::HOSTS;
 
 pub const RECORD_BYTES: u64 = 256 << 10;
 
-/// One WAL record. Two logs with the same record at one position agree on everything before it.
+/// One WAL record. If two WALs have the same record at the same position, all their earlier records are equal too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
     pub timeline: u32,
@@ -24,14 +24,14 @@ pub struct Quorum {
 
 #[derive(Debug, Default)]
 pub struct Postgres {
-    /// Empty if there is no usable data directory.
+    /// The WAL is empty if there is no usable data directory.
     pub wal: Vec<Record>,
     pub process: Process,
     pub frozen_until: u64,
     pub standby_signal: bool,
     /// `primary_conninfo`.
     pub upstream: Option<usize>,
-    /// After a clone or rewind: the length of WAL at which it becomes consistent.
+    /// After a clone or rewind, the data directory is consistent once the WAL has reached this length.
     pub consistent_at: usize,
     pub shutdown_lsn: Option<Lsn>,
 }
@@ -49,8 +49,8 @@ pub struct Primary {
     pub admits_tenants: bool,
     /// The primary has written its shutdown checkpoint, and now only sends WAL.
     pub is_stopping: bool,
-    /// The quorums in effect, newest last. Processes reload the configuration one by one, so for a while any of
-    /// several quorums can release a commit.
+    /// The quorums in effect, newest last. PostgreSQL's processes reload the configuration one by one, so old and new
+    /// quorums are in effect together for a while. A commit succeeds once any of these quorums has flushed it.
     pub quorums: Vec<Quorum>,
     /// `pg_stat_replication`: how many records each connected standby has flushed.
     pub flushed: [Option<usize>; HOSTS],
@@ -60,12 +60,12 @@ pub struct Primary {
     pub is_overruled: bool,
 }
 
-/// How a standby's WAL relates to its upstream's.
+/// How a standby's WAL relates to the WAL of its upstream server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lineage {
     Prefix,
     Diverged,
-    /// The timeline numbers match and the records do not. Neither streaming nor `pg_rewind` notices.
+    /// The timeline numbers match, but the records differ. Neither streaming nor `pg_rewind` detects this.
     TimelineReused,
 }
 

@@ -1,4 +1,4 @@
-//! A model of the registry's leader, around the real planner.
+//! A model of the registry's leader. The model calls the real failover planner.
 
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::commands::Action;
@@ -21,7 +21,7 @@ pub enum Stage {
     Promoting,
 }
 
-/// The answer to a report.
+/// The registry's answer to an agent's report.
 #[derive(Clone, Debug)]
 pub struct Topology {
     pub epoch: Epoch,
@@ -89,7 +89,7 @@ impl Registry {
         add_member(&mut self.group, &mut self.replication, member_name(index), region);
     }
 
-    /// A new leader has no reports.
+    /// Simulates a change of the registry's leader. The new leader starts without any reports from agents.
     pub fn change_leader(&mut self) {
         (self.leader_since, self.seen) = (self.now, Observation::default());
     }
@@ -104,7 +104,7 @@ impl Registry {
         is_done
     }
 
-    /// Keeps the report that arrives last, even if it was sent earlier.
+    /// Stores a member's report. It replaces the stored report, even if the stored report was sent later.
     pub fn note(&mut self, member: usize, report: Report) {
         self.arrived[member] = self.now;
         if report.role == Role::Primary {

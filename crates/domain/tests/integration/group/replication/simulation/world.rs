@@ -13,11 +13,11 @@ use super::{HOSTS, Random};
 const TICK_MS: u64 = 100;
 const FAULTS_BEGIN_MS: u64 = 2_000;
 const FAULTS_END_MS: u64 = 40_000;
-/// How long a healed group may need to recover.
+/// How long the group may take to recover after all faults have ended.
 const RECOVERY_MS: u64 = 40_000;
 
 pub struct World {
-    /// True time, in milliseconds.
+    /// The simulation's clock, in milliseconds. The clocks of the hosts and the registry drift from it.
     pub now: u64,
     pub random: Random,
     pub hosts: [Host; HOSTS],
@@ -25,7 +25,7 @@ pub struct World {
     pub faults: Faults,
     pub acknowledged: Vec<Commit>,
     pub events: Vec<String>,
-    /// Each host's clock rate, then the registry's, in thousandths.
+    /// The rate of each host's clock, in thousandths. The last entry is for the registry's clock.
     clock_rates: [u64; HOSTS + 1],
     in_flight: Vec<Message>,
 }
@@ -44,7 +44,7 @@ enum Body {
 }
 
 impl World {
-    /// A running one-member group that has just been given its standbys.
+    /// Creates a group with a running primary, and adds standbys that have not yet cloned the primary.
     pub fn new(seed: u64, bug: Option<Bug>) -> World {
         let mut random = Random(seed);
         let mut world = World {
@@ -232,7 +232,7 @@ impl World {
         panic!("the planner does not converge:\n{}", self.events.join("\n"));
     }
 
-    /// Standbys stream from whatever runs at their upstream's address, even another standby.
+    /// Streams WAL to each standby from its upstream host, even if that host now runs a standby too.
     fn stream(&mut self) {
         for primary in self.hosts.iter_mut().filter_map(|host| host.postgres.primary_mut()) {
             primary.flushed = [None; HOSTS];

@@ -20,14 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
 const IS_READ_ONLY: &str = "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only')::boolean";
-/// The sessions that hold or wait for the advisory lock (`$1`, `$2`). A tenant can take the lock too and choose any
-/// `application_name`, so the name is returned only for Reeve's accounts.
+/// The sessions that hold or wait for the advisory lock (`$1`, `$2`). A tenant can take the lock too, and could put a
+/// false epoch in its `application_name`. The query therefore returns that name only for Reeve's accounts.
 const RIVALS: &str = "SELECT l.pid, coalesce(CASE WHEN a.usename = session_user \
         OR pg_has_role(a.usesysid, to_regrole($3)::oid, 'MEMBER') THEN a.application_name END, '') \
     FROM pg_locks l LEFT JOIN pg_stat_activity a USING (pid) \
     WHERE l.locktype = 'advisory' AND (l.classid::bigint, l.objid::bigint, l.objsubid) = ($1, $2, 2) \
         AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.pid IS NOT NULL";
-/// The sessions that a former agent may have left: admin sessions named `$1`, change streams, and the sessions of
+/// The sessions that a former agent may have left open: admin sessions named `$1`, and the sessions of change streams,
 /// migrations, dumps and restores.
 const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND ( \
     (application_name = $1 OR starts_with(application_name, 'reeve-cdc') AND datid IN {our_databases}) \
@@ -59,7 +59,7 @@ impl Lock {
             let pid = sqlx::query_scalar(TAKE_TOKEN).bind(token);
             Ok::<i32, Error>(pid.fetch_one(&mut session).await?)
         };
-        // Each step has a shorter timeout of its own. This one fires only if the server stops responding.
+        // Each step has a shorter timeout of its own. This overall timeout fires only if the server stops responding.
         let pid = within(TIMEOUT * 3, taking).await?;
         let holder = Holder::Session { pid, token };
         server.set_holder(holder);
@@ -78,7 +78,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // This process may have taken the lock again since, and must not lose the newer one.
+        // This process may have taken a newer lock in the meantime. Dropping the old `Lock` must not mark the newer
+        // lock as lost.
         if self.server.holder() == self.holder {
             self.server.set_holder(Holder::Lost);
         }
@@ -109,8 +110,9 @@ async fn acquire(sharing: &Sharing, session: &mut PgConnection, epoch: u64) -> R
         let rivals: Vec<(i32, String)> = rivals.fetch_all(&mut *session).await?;
         let epochs = rivals.iter().filter_map(|(_, name)| epoch_of(name, &prefix));
         if let Some(higher) = epochs.max().filter(|other| *other > epoch) {
-            let why =
-                format!("an agent of epoch {higher} holds the group's lock, and this one has epoch {epoch}");
+            let why = format!(
+                "an agent of epoch {higher} holds the group's lock, but this agent has epoch {epoch}"
+            );
             return Err(Error::retry(NOT_PRIMARY, why));
         }
         if Instant::now() >= until {

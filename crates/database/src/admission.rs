@@ -1,4 +1,4 @@
-//! Admits a tenant to its database on a shared server, with the privilege `CONNECT`.
+//! Admits a tenant to its database on a shared server by granting the privilege `CONNECT`.
 //!
 //! The tenant's group role and reader role have `CONNECT` only while the tenant is admitted. The logins for migrations,
 //! restores and dumps are granted `CONNECT` separately. Revoking `CONNECT` does not end open sessions.
@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::server::{Server, Statement};
 
-/// Whether all, and whether any, of the tenant's roles can connect. Both are null if the database or the roles do not
-/// exist.
+/// Returns two booleans: whether all of the tenant's roles can connect, and whether at least one role can. Both are
+/// null if the database or the roles do not exist.
 const STATE: &str = "SELECT bool_and(can), bool_or(can) FROM pg_database d, pg_roles r, \
         has_database_privilege(r.oid, d.oid, 'CONNECT') AS can \
     WHERE d.datname = $1 AND d.oid IN {our_databases} \
@@ -57,9 +57,10 @@ pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     Ok(tenants.filter(|(id, _)| *id != shadow).collect())
 }
 
-/// Statements that copy the admission of database `from` to database `to`, and close `from`. The names are resolved to
-/// OIDs now, so the statements may run before or after any renames in their transaction. Empty on a server that is not
-/// shared.
+/// Returns statements that give the tenant the same access to database `to` as it has to `from`, and then close
+/// `from`. On a server that is not shared, there are no statements.
+///
+/// The statements refer to the databases by OID, so they may run before or after any renames in their transaction.
 pub async fn copy_statements(
     server: &Server,
     tenant: &TenantId,
@@ -86,8 +87,8 @@ pub(crate) fn follow(tenant: &TenantId) -> Statement {
     change(tenant, &database, &is_admitted(tenant, &database))
 }
 
-/// Serialises changes to a tenant's database privileges and roles, because one of two concurrent changes would fail.
-/// Run it in the database `postgres`.
+/// A statement that takes an advisory lock, to serialise changes to a tenant's database privileges and roles. Without
+/// the lock, one of two concurrent changes would fail. Run the statement in the database `postgres`.
 pub(crate) fn lock(tenant: &TenantId) -> Statement {
     format!("SELECT pg_advisory_xact_lock(hashtextextended('{tenant}', 0))")
 }
@@ -106,8 +107,8 @@ fn is_admitted(tenant: &TenantId, database: &str) -> String {
     format!("coalesce(has_database_privilege(to_regrole('{tenant}')::oid, {database}, 'CONNECT'), false)")
 }
 
-/// A statement that grants or revokes `CONNECT`. `database` and `is_open` are SQL expressions. It does nothing if there
-/// is no such database.
+/// A statement that grants or revokes `CONNECT`. `database` and `is_open` are SQL expressions. The statement does
+/// nothing if the database does not exist.
 pub(crate) fn change(tenant: &TenantId, database: &str, is_open: &str) -> Statement {
     format!(
         "DO $reeve$ DECLARE

@@ -1,17 +1,18 @@
 //! Creates and drops the agent's own functions, tables and event triggers in a tenant's database.
 //!
-//! They are in a schema that tenants cannot use. The schema and its objects are made members of the extension
+//! These objects are in a schema that tenants cannot use. The schema and its objects are made members of the extension
 //! `plpgsql`, so that `pg_dump` leaves them out. Each feature, such as freezes or quotas, has its own name prefix.
 //!
-//! A trigger on a tenant's table cannot be an extension member. So Reeve itself removes such triggers from its dumps.
-//! The queries that list a tenant's definitions skip every trigger whose function is an extension member.
+//! The agent also adds triggers to the tenant's tables. These triggers cannot be extension members, so `pg_dump`
+//! includes them, and Reeve itself removes them from its dumps. The queries that list a tenant's definitions skip them
+//! too, by ignoring every trigger whose function is an extension member.
 
 /// The schema's name.
 pub(crate) const NAME: &str = "_reeve_agent";
-/// The SQLSTATE with which [`create`] fails if the tenant has a schema of that name.
+/// The SQLSTATE with which [`create`] fails if the tenant has its own schema called [`NAME`].
 pub(crate) const NAME_IS_TAKEN: &str = "42939";
 
-/// The functions that triggers on tenants' tables call.
+/// The functions that are called by the agent's triggers on a tenant's tables.
 pub(crate) const FREEZE_TRIGGER: &str = "freeze_refuse_write";
 pub(crate) const QUOTA_TRIGGER: &str = "quota_refuse_growth";
 
@@ -28,7 +29,8 @@ const CREATE_SCHEMA: &str = "DO $reeve$ BEGIN
     END IF;
 END $reeve$";
 
-/// Lists the objects in the agent's schema. `rank` is the order for dropping: event triggers depend on functions.
+/// Lists the objects in the agent's schema. `rank` is the order in which to drop them. Event triggers come first,
+/// because they depend on functions.
 const OBJECTS: &str = "SELECT name FROM (
         SELECT 1, 'EVENT TRIGGER ' || quote_ident(evtname), proname, pronamespace, e.tableoid, e.oid
             FROM pg_event_trigger e JOIN pg_proc f ON f.oid = evtfoid
@@ -37,7 +39,8 @@ const OBJECTS: &str = "SELECT name FROM (
     ) AS objects (rank, name, short_name, schema, class, id)
     WHERE schema = (SELECT oid FROM pg_namespace WHERE nspname = '_reeve_agent' AND nspowner = current_user::regrole)";
 
-/// SQL that runs `script`, which creates or replaces the objects whose names begin with `prefix`.
+/// SQL that creates the schema if needed, runs `script`, and makes the script's objects extension members. The script
+/// must create or replace objects whose names begin with `prefix`.
 pub(crate) fn create(prefix: &str, script: &str) -> String {
     format!(
         "{CREATE_SCHEMA}; {script};
@@ -64,11 +67,12 @@ pub(crate) fn remove(prefix: &str) -> String {
     )
 }
 
-/// SQL that makes each of the tenant's relations of these `kinds` call `function` before these `events`.
+/// SQL that adds a trigger to each of the tenant's relations of the given `kinds`. The trigger calls `function` before
+/// the given `events`.
 ///
 /// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or reuse its name.
-/// So triggers are recognized by their function, which the owner cannot reference. Running this SQL again recreates
-/// missing triggers and enables disabled ones.
+/// The SQL therefore recognizes the agent's triggers by their function, which the owner cannot use in a trigger of its
+/// own. Running the SQL again recreates missing triggers and enables disabled ones.
 pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String {
     format!(
         "DO $reeve$ DECLARE one record; free text; BEGIN
@@ -93,7 +97,7 @@ pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String 
     )
 }
 
-/// Whether this statement from a dump creates a trigger of [`add_triggers`].
+/// Whether this statement from a dump creates one of the triggers that [`add_triggers`] adds.
 pub(crate) fn is_own_trigger(create: &str) -> bool {
     let create = create.replace('"', "");
     [FREEZE_TRIGGER, QUOTA_TRIGGER].iter().any(|function| {

@@ -16,12 +16,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from `first` up to an hour.
+    /// Creates a backoff whose pause starts at `first` and grows to an hour.
     pub fn of(first: Duration) -> Backoff {
         Backoff::between(first, LONGEST)
     }
 
-    /// Pauses from `first` up to `longest`.
+    /// Creates a backoff whose pause starts at `first` and grows to `longest`.
     pub fn between(first: Duration, longest: Duration) -> Backoff {
         Backoff { first, longest, times: 0, until: None }
     }
@@ -40,7 +40,7 @@ impl Backoff {
         pause
     }
 
-    /// An attempt succeeded: the next one is due at once.
+    /// Starts over after a successful attempt. The next attempt is due at once.
     pub fn reset(&mut self) {
         *self = Backoff::between(self.first, self.longest);
     }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
+    fn the_pause_doubles_until_it_reaches_the_limit() {
         let mut backoff = Backoff::of(Duration::from_secs(60));
         let mut now = Instant::now();
         assert!(backoff.is_due(now), "the first attempt is due at once");

@@ -1,4 +1,5 @@
-//! Measures, with a counting allocator, the memory that a tenant and its creating request take in State.
+//! Uses a counting allocator to measure how much memory `State` needs for a tenant and for the request that created
+//! the tenant.
 
 #![allow(unsafe_code, reason = "the counting allocator is a thin wrapper around the system allocator")]
 
@@ -35,7 +36,8 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 1_000;
 const NEW_BYTES_MAX: usize = 1_650;
-/// A State that was read from bytes is smaller, because it shares names and its maps' nodes are full.
+/// A deserialized `State` is smaller than a newly built one. Equal names share one allocation, and the nodes of its
+/// maps are full.
 const READ_BYTES_MAX: usize = 1_500;
 
 /// This is the binary's only test, so that no other test's memory is counted.
@@ -63,7 +65,8 @@ fn check(when: &str, before: usize, bytes_max: usize) {
     assert!(bytes > 500, "implausibly few bytes: {bytes}");
 }
 
-/// A State with many tenants, each with a slug and a domain. It omits operations, which leave State once they end.
+/// A `State` with many tenants, each with a slug and a domain. Operations are omitted, because they are removed from
+/// `State` after they end.
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=TENANTS {

@@ -18,7 +18,7 @@ use crate::server::Server;
 use crate::sql::written_name;
 
 const CONTENTS_BYTES_MAX: u64 = 64 << 20;
-/// Follows the last row of a table.
+/// The marker that follows the last row of a table.
 pub const END_OF_ROWS: &[u8] = b"\\.\n\n\n";
 
 /// An archive's bytes, in pieces of any size.
@@ -30,7 +30,7 @@ pub struct Entry {
     pub id: i64,
     /// The object's OID in the database that was dumped.
     pub oid: i64,
-    /// Such as `TABLE` or `FK CONSTRAINT`.
+    /// The kind of object, such as `TABLE` or `FK CONSTRAINT`.
     pub kind: String,
     pub schema: String,
     pub name: String,
@@ -38,7 +38,7 @@ pub struct Entry {
     pub(super) is_after_rows: bool,
     pub create: String,
     pub(super) drop: String,
-    /// `COPY ... FROM stdin`. Empty if the rows are `INSERT` statements.
+    /// The statement `COPY ... FROM stdin` that loads the rows. Empty if the rows were dumped as `INSERT` statements.
     pub copy: String,
     /// The byte range of this entry in the archive.
     pub bytes: std::ops::Range<usize>,
@@ -69,7 +69,7 @@ pub struct Archive<'a> {
     current: Bytes,
     received: u64,
     blocks: Blocks,
-    /// The entries whose block has not come yet.
+    /// The ids of the entries whose data block has not been read yet.
     expected: BTreeSet<i64>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> Archive<'a> {
         self.received - self.current.len() as u64
     }
 
-    /// Starts the next block. The one before it must have been read to its end.
+    /// Starts the next block. The previous block must have been read to its end.
     pub async fn next_block(&mut self) -> Result<Option<Block>, Error> {
         if !self.fill().await? {
             return match self.expected.is_empty() {
@@ -151,19 +151,19 @@ impl<'a> Archive<'a> {
         }
     }
 
-    /// In a block of large objects: starts the next one, and returns its OID.
+    /// Starts the next large object in the current block, and returns the object's OID.
     pub(super) async fn next_large_object(&mut self) -> Result<Option<u32>, Error> {
         // An OID is written as a signed integer.
         Ok(Some(self.decode(Blocks::int).await? as u32).filter(|oid| *oid != 0))
     }
 
-    /// Appends rows or a large object to `out`, until `out` has at least `wanted` bytes. Returns false at the end of
-    /// the data.
+    /// Appends data from the current table or large object to `out`, until `out` has at least `wanted` bytes. Returns
+    /// false at the end of that table or large object.
     pub async fn read(&mut self, out: &mut Vec<u8>, wanted: usize) -> Result<bool, Error> {
         self.decode(|blocks, input| blocks.read(input, out, wanted)).await
     }
 
-    /// Reads to the end of the rows or the large object, and keeps nothing.
+    /// Discards the rest of the current table's rows or of the current large object.
     pub async fn skip(&mut self) -> Result<(), Error> {
         let mut unused = Vec::new();
         while self.read(&mut unused, 1 << 16).await? {
@@ -172,7 +172,7 @@ impl<'a> Archive<'a> {
         Ok(())
     }
 
-    /// Feeds chunks to `step`, a method of [`Blocks`], until it returns a result.
+    /// Feeds chunks to `step` until `step` returns a result. `step` is a method of [`Blocks`].
     async fn decode<T>(
         &mut self,
         mut step: impl FnMut(&mut Blocks, &mut &[u8]) -> Result<Option<T>, pg_dump::Error>,
@@ -248,7 +248,7 @@ impl<'a> Archive<'a> {
         }
     }
 
-    /// Returns false at the end of the stream.
+    /// Fetches the next chunk if the current chunk is used up. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool, Error> {
         while self.current.is_empty() {
             let Some(chunk) = self.chunks.try_next().await? else {
@@ -280,16 +280,18 @@ fn refusal(error: pg_dump::Error) -> Error {
 /// Rewrites the header of an uncompressed archive to declare gzip compression and this many entries.
 pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     let mut header = [&header[..header.len() - 5], &int_bytes(entries.into())[..]].concat();
-    // Since format 1.15 the compression method has its own byte. Earlier formats store a level, after a sign byte.
+    // Since format 1.15, the compression method has its own byte. Earlier formats store a compression level as a sign
+    // byte followed by the value.
     let at = if (header[5], header[6]) >= (1, 15) { 11 } else { 12 };
     header[at] = 1;
     header
 }
 
-/// Removes entries that have no data block from `start`, the first bytes of an archive. `entries` is the archive's
-/// complete table of contents.
+/// Returns `start`, the first bytes of an archive, without the entries that `is_left_out` selects. The selected
+/// entries must have no data block. `entries` is the archive's complete table of contents.
 ///
-/// An archive that was written to a pipe holds no offsets, so the rest of it stays valid.
+/// An archive that was written to a pipe holds no byte offsets, so removing entries leaves the rest of the archive
+/// valid.
 pub(super) fn without(start: &[u8], entries: &[Entry], is_left_out: fn(&Entry) -> bool) -> Vec<u8> {
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
         return start.to_vec();
@@ -308,7 +310,7 @@ pub fn block_start(id: u32) -> Vec<u8> {
     [&[ROWS_BLOCK][..], &int_bytes(id.into())].concat()
 }
 
-/// Bytes with their length before them, as the format stores texts and data.
+/// Prefixes `bytes` with their length. The format stores texts and data in this way.
 pub fn piece(bytes: &[u8]) -> Vec<u8> {
     [&int_bytes(bytes.len() as i64)[..], bytes].concat()
 }
@@ -327,7 +329,8 @@ pub fn whole_rows(data: &[u8]) -> usize {
     memchr::memrchr(b'\n', before_marker).map_or(0, |at| at + 1)
 }
 
-/// Splits `COPY table (a, "b c") FROM stdin;` into the table as it is written, and the names of the columns.
+/// Parses `COPY table (a, "b c") FROM stdin;`. Returns the table's name exactly as written, and the unquoted column
+/// names.
 pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
     let rest = statement.trim_start().strip_prefix("COPY ")?;
     let (mut tokens, mut end) = (Lexer::new(rest).peekable(), 0);
@@ -340,7 +343,7 @@ pub(super) fn copy_target(statement: &str) -> Option<(&str, Vec<String>)> {
 
 /// The error for an archive that ends too early.
 pub fn cut() -> Error {
-    unreadable("it ends before its last table does")
+    unreadable("it ends before its last table is complete")
 }
 
 /// The error for an archive that cannot be read.

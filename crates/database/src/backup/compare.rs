@@ -1,4 +1,4 @@
-//! Compares a database with what a backup recorded, as the dump role.
+//! Compares a database with the contents that a backup recorded. The database is read as the dump role.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// The number of rows, if they were masked. Masked rows cannot be compared with the backup, so a row that could not
-    /// be inserted is reported only by the restore itself.
+    /// The number of rows, if they were masked. Masked rows cannot be compared with the backup. If such a row could
+    /// not be inserted, the restore reports it, but this comparison does not.
     pub masked_rows: Option<u64>,
 }
 
@@ -166,7 +166,7 @@ async fn compare_hashes(
         let mut found = hash_rows(snapshot, relation, set, progress).await?;
         if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
             // Newer backups are dumped with `--quote-all-identifiers`, which also quotes the values of types such as
-            // regclass. The hash did not match without quoting, so try again with it.
+            // regclass. The hash of the unquoted values did not match, so try again with quoting.
             let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
             quote.execute(&mut snapshot.session).await?;
             found = hash_rows(snapshot, relation, set, progress).await?;

@@ -17,10 +17,11 @@ pub struct Differences {
     objects: Vec<String>,
     named: BTreeSet<String>,
     pub unchecked: Vec<String>,
-    /// The rows were masked, so the masking rules are the likely cause of any difference.
+    /// Whether the rows were masked. If so, the masking rules are the likely cause of any difference.
     pub is_masked: bool,
-    /// The restore refreshes materialized views, because it cannot write the backup's rows into them. The source's view
-    /// may simply have been stale. So a view whose rows differ is listed in `refreshed`, and does not fail the restore.
+    /// Whether the restore refreshes materialized views, because it cannot write the backup's rows into them. A
+    /// refreshed view may differ from the backup simply because the source's view was stale. Such a view is listed in
+    /// `refreshed`, and does not fail the restore.
     pub refreshes_views: bool,
     pub refreshed: Vec<String>,
 }
@@ -60,11 +61,11 @@ impl Differences {
             true => {
                 "Masked values may break a constraint or fit no partition: change the masking rules of the \
                      columns that `reeve mask check TENANT RULES` names as not checked. With --accept-differences, \
-                     what could not be loaded is left out"
+                     anything that could not be loaded is left out"
             }
             false => {
-                "To get everything else, repeat the command with --accept-differences; tables \
-                      and rows that could not be loaded are then left out, so correct those in the source if you can"
+                "To get everything else, repeat the command with --accept-differences. That leaves out the tables \
+                      and rows that could not be loaded, so correct them in the source first if you can"
             }
         };
         let message = format!(
@@ -75,7 +76,7 @@ impl Differences {
     }
 }
 
-/// Lists the first line and as many more as fit, followed by a count of the rest.
+/// Joins as many lines as fit in `bytes_max`, but at least one. Ends with the number of lines that were left out.
 pub fn list(lines: &[String], bytes_max: usize) -> String {
     let mut bytes = 0;
     let fitting = lines.iter().take_while(|line| {

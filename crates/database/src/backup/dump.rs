@@ -1,7 +1,7 @@
 //! Reads a database as of one snapshot: its dump, its row counts and its schema version.
 //!
-//! Tenants' tables are read with `COPY`. Planning a query could run a function from one of their indexes; see
-//! [`super::contents::relations`].
+//! A tenant's tables are read with `COPY` instead of a query, because planning a query could run a tenant's function
+//! that an index uses. See [`super::contents::relations`].
 
 use std::io::Cursor;
 use std::time::Duration;
@@ -48,7 +48,7 @@ const TABLES: &str = "
 const FACTS: &str = "SELECT pg_export_snapshot(), split_part(current_setting('server_version'), ' ', 1), \
     pg_database_size(current_database()), EXISTS (SELECT FROM pg_class WHERE relpersistence = 'u')";
 
-/// A table of which the session's role sees only the rows that policies allow.
+/// Finds a table whose row-level security policies apply to the session's role, and so may hide rows from it.
 const HAS_HIDDEN_ROWS: &str =
     "SELECT min(oid::regclass::text) FROM pg_class WHERE relrowsecurity AND row_security_active(oid)";
 
@@ -80,7 +80,7 @@ async fn check_readable(server: &Server, session: &mut PgConnection) -> Result<(
         return Ok(());
     };
     let why = format!(
-        "the tenant cannot read table {table}, which {owner} owns; drop it, or give it and its schema to {tenant}_ddl"
+        "the tenant cannot read table {table}, which {owner} owns; drop it, or make {tenant}_ddl the owner of it and its schema"
     );
     Err(Error::permanent("DUMP_FAILED", why))
 }
@@ -95,7 +95,7 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
         .args([
             "--format=custom",
             "--encoding=UTF8",
-            // Any publications belong to change streams or moves.
+            // Leave out publications, because they belong to Reeve's change streams or tenant moves.
             "--no-publications",
             "--lock-wait-timeout",
             BULK_LOCK_TIMEOUT,
@@ -109,7 +109,8 @@ pub fn start(server: &Server, database: &str, args: &[&str]) -> Result<(Program,
 /// The output of `pg_dump`, after [`without_agent_triggers`].
 pub type Output = Chain<Cursor<Vec<u8>>, ChildStdout>;
 
-/// Takes the triggers of a freeze or a quota out of an archive's table of contents. `pg_dump` has no option for that.
+/// Removes the agent's freeze and quota triggers from an archive's table of contents. `pg_dump` has no option to omit
+/// them.
 pub async fn without_agent_triggers(mut dump: ChildStdout) -> Result<Output, Error> {
     let mut start = Vec::new();
     let chunks = stream::try_unfold((&mut dump, &mut start), keep_chunk);
@@ -129,7 +130,8 @@ async fn keep_chunk((dump, kept): Reading<'_>) -> Result<Option<(Bytes, Reading<
     Ok(Some((chunk.freeze(), (dump, kept))))
 }
 
-/// Makes `pg_dump` quote every name. A later major version may reserve more words, and could not restore them unquoted.
+/// Makes `pg_dump` quote every name. A later major version of PostgreSQL may reserve more keywords, and would reject
+/// an unquoted name that has become a keyword.
 pub const QUOTE_ALL: &str = "--quote-all-identifiers";
 
 /// The error for a `pg_dump` that has failed.
@@ -137,7 +139,7 @@ pub fn dump_failed(failure: Failure) -> Error {
     Error::retry("DUMP_FAILED", format!("pg_dump failed: {failure}"))
 }
 
-/// The code of [`deadlock`]'s error. The dump can start over at once.
+/// The code of the error that [`deadlock`] returns. After this error, the dump can start over at once.
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
 /// Watches for a deadlock, and returns only if it finds one.
@@ -178,8 +180,8 @@ impl Snapshot {
         check_row_security(server, &mut session).await?;
         check_readable(server, &mut session).await?;
         let names: Vec<String> = sqlx::query_scalar(TABLES).fetch_all(&mut session).await?;
-        // Lock before taking the snapshot. A table that is truncated or rewritten after the snapshot would look empty
-        // in it.
+        // Lock the tables before taking the snapshot. Otherwise a table could be truncated or rewritten after the
+        // snapshot was taken, and would then look empty to this transaction.
         let locks = names.iter().map(|name| format!("; LOCK TABLE ONLY {name} IN ACCESS SHARE MODE"));
         let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY{}", locks.collect::<String>());
         let locked = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut session).await;
@@ -261,7 +263,7 @@ impl Snapshot {
             }
         }
         versions.sort();
-        // Ignore the versions after a gap.
+        // If a version is missing, ignore all later versions.
         let unbroken = (1..).zip(&versions).take_while(|(place, (number, _))| place == number).count();
         versions.truncate(unbroken);
         let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));

@@ -25,8 +25,8 @@ pub struct Plan {
     rows: AtomicU64,
 }
 
-/// Whether a masked dump omits this entry. It omits large objects and planner statistics, because they hold values that
-/// no rule masks. Like every dump, it also omits the agent's freeze and quota triggers.
+/// Whether a masked dump omits this entry. Large objects and planner statistics are omitted, because they hold values
+/// that no rule masks. The agent's freeze and quota triggers are omitted too, as in every dump.
 pub fn is_left_out(entry: &Entry) -> bool {
     let is_about_object = ["ACL", "COMMENT", "SECURITY LABEL"].contains(&entry.kind.as_str());
     entry.is_agent_trigger()
@@ -35,7 +35,7 @@ pub fn is_left_out(entry: &Entry) -> bool {
         || (is_about_object && entry.name.starts_with("LARGE OBJECT"))
 }
 
-/// Describes the dump's tables. `session` must be in a database that has them.
+/// Describes the dump's tables. `session` must be connected to a database in which those tables exist.
 pub async fn describe(session: &mut PgConnection, entries: &[Entry]) -> Result<Schema, Error> {
     let mut schema = Schema::read(session).await?;
     for entry in entries {
@@ -47,7 +47,7 @@ pub async fn describe(session: &mut PgConnection, entries: &[Entry]) -> Result<S
     Ok(schema)
 }
 
-/// Checks the rules against the schema, and has PostgreSQL check their constants.
+/// Checks the rules against the schema, and asks PostgreSQL to validate the constants in the rules.
 pub async fn check(
     masker: &mut Masker,
     schema: &Schema,
@@ -59,7 +59,8 @@ pub async fn check(
 }
 
 impl Plan {
-    /// Fails unless every column of the dump has a rule that fits. Adjusts the entries that set sequences.
+    /// Builds the plan. Fails unless every column of the dump has a suitable rule. If a sequence feeds a hashed
+    /// column, also raises the value that the sequence's entry sets.
     pub async fn new(
         mut masker: Masker,
         session: &mut PgConnection,

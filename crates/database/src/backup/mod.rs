@@ -1,5 +1,5 @@
-//! Dumps a tenant's database, loads a dump into a side database (a staging database; see [`side`]), and compares the
-//! result with the original.
+//! Dumps a tenant's database, loads a dump into a side database, and compares the result with the original. A side
+//! database is a staging database; see [`side`].
 //!
 //! ```text
 //! dump:  snapshot ─► pg_dump ─► contents (row hashes, definitions)

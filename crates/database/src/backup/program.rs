@@ -25,7 +25,7 @@ pub struct Program {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Failure {
     message: String,
-    /// The server rejected a statement. Otherwise the connection, the input or the program failed.
+    /// True if the server rejected a statement. False if the connection, the input or the program failed.
     is_rejection: bool,
 }
 
@@ -97,7 +97,7 @@ impl Failure {
             self.is_rejection = true;
             self.message = shown(&names.with(|known| known.message("", message)));
         } else if !self.message.is_empty() {
-            // What follows the first error may quote rows.
+            // Ignore the lines after the first error, because they may quote rows.
         } else if let Some(message) = text.strip_prefix("error: ") {
             self.message = shown(message);
         }

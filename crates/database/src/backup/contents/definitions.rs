@@ -16,8 +16,8 @@ pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<
     read_edited(session, as_before_17, &[]).await
 }
 
-/// Like [`read`], but first applies the text replacements `edits` to the query, to leave something out of the hashes.
-/// The resulting hashes must not be stored.
+/// Like [`read`], but first edits the query's text, so that a caller can leave some details out of the hashes. Each
+/// pair in `edits` is a text and its replacement. The resulting hashes must not be stored.
 pub(crate) async fn read_edited(
     session: &mut PgConnection,
     as_before_17: bool,
@@ -31,8 +31,8 @@ pub(crate) async fn read_edited(
     Ok(rows.into_iter().map(definition).collect())
 }
 
-/// Compares two lists. Each major version of PostgreSQL renders expressions differently, so their text is compared only
-/// within the same major version.
+/// Compares two lists of definitions. Each major version of PostgreSQL renders expressions differently, so set
+/// `compares_text` only if both lists come from the same major version.
 pub(crate) fn compare(
     expected: &[Definition],
     found: &[Definition],
@@ -42,7 +42,7 @@ pub(crate) fn compare(
     let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
-            // The missing table is already reported.
+            // A column order is missing only if its table is missing, and the table is reported separately.
             None if wanted.name.starts_with("column order of ") => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {

@@ -1,4 +1,5 @@
-//! Hashes rows in `COPY`'s text format, and large objects, so that their order does not matter.
+//! Hashes large objects, and rows in `COPY`'s text format. The result does not depend on the order of the rows or
+//! objects.
 //!
 //! The hash detects accidental damage. The store's encryption detects tampering.
 
@@ -82,7 +83,7 @@ mod tests {
         assert_ne!(sum("1\ta\n1\ta\n", None), sum("2\tb\n2\tb\n", None));
     }
 
-    /// Stored backups hold these hashes, so a change would make them fail verification.
+    /// Stored backups hold these hashes. If the hash function changed, those backups would fail verification.
     #[test]
     fn the_hash_of_a_row_never_changes() {
         assert_eq!(sum("1\tLan\n", None).digest().hash, "87fc0e3ff0bc2127c29789338d7c2301");

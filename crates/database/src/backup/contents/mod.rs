@@ -1,4 +1,5 @@
-//! What a backup records about its database, so that a restored copy can be compared with the original.
+//! Records hashes of a database's rows and definitions in a backup, so that a restored copy can be compared with the
+//! original.
 
 pub mod definitions;
 pub(crate) mod hash;
@@ -6,5 +7,5 @@ pub mod record;
 pub mod relations;
 
 /// The version of the hashes. Raise it whenever their meaning changes, including through an edit of `definitions.sql`.
-/// A backup of another version is compared by its row counts only.
+/// If a backup's hashes have another version, only its row counts are compared.
 pub const VERSION: u32 = 1;

@@ -1,7 +1,8 @@
-//! Hashes a dump's rows while it streams to the store, and appends the computed rows that `pg_dump` leaves out.
+//! Hashes a dump's rows while the dump streams to the store. Then appends blocks with the computed data that `pg_dump`
+//! leaves out: the rows of materialized views and the values of generated columns.
 //!
-//! The appended blocks have ids that are not in the table of contents. `pg_restore` stops before them, so it can still
-//! restore the backup.
+//! The appended blocks have ids that are not in the table of contents. `pg_restore` stops reading before it reaches
+//! these blocks, so it can still restore the backup.
 
 use std::collections::BTreeMap;
 
@@ -86,8 +87,8 @@ async fn next_chunk((mut dump, out): Pipes<'_>) -> Result<Option<(Bytes, Pipes<'
     Ok(Some((chunk.freeze(), (dump, out))))
 }
 
-/// For each column of `relation`, its position in the rows of `entry`. A partition may order its columns differently
-/// from its parent. `None` if the order is the same.
+/// Returns the position of each column of `relation` in the rows of `entry`, or `None` if both have the same column
+/// order. The order can differ because a partition may order its columns differently from its parent.
 fn fields(entry: &Entry, relation: &Relation) -> Option<Vec<usize>> {
     let (_, dumped) = archive::copy_target(&entry.copy)?;
     let place = |column: &String| dumped.iter().position(|other| other == column);

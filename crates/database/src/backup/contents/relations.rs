@@ -13,9 +13,11 @@ use crate::identifiers::quoted;
 
 const RELATIONS: &str = include_str!("relations.sql");
 
-/// Whether the names `$2` still refer to the relations `$1`, and planning a query on them cannot call a tenant's
-/// function. Only functions that the dump role may execute count. Those are the ones granted to PUBLIC and, on a shared
-/// server, all of the tenant's functions.
+/// Returns true if two conditions hold. First, the names `$2` still refer to the relations with the OIDs `$1`. Second,
+/// planning a query on those relations cannot call a tenant's function.
+///
+/// The query considers only functions that the dump role may execute. That role may execute functions that are granted
+/// to PUBLIC. On a shared server, it may also execute all of the tenant's functions.
 const IS_SAFE_TO_PLAN: &str = "
     SELECT NOT EXISTS (SELECT FROM unnest($1::bigint[], $2::text[]) AS r (id, name) WHERE to_regclass(name) IS DISTINCT FROM id::oid)
     AND NOT EXISTS (
@@ -28,8 +30,8 @@ const IS_SAFE_TO_PLAN: &str = "
         WHERE f.prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('internal', 'c'))
             AND has_function_privilege(f.oid, 'EXECUTE'))";
 
-/// `restrict_nonsystem_relation_kind` stops PostgreSQL from expanding a view that has taken a table's name. It is set
-/// through `pg_settings`, because minor versions from before August 2024 lack it.
+/// `restrict_nonsystem_relation_kind` stops PostgreSQL from expanding a view that has taken a table's name. Minor
+/// versions from before August 2024 lack this setting, so the statement sets it only if `pg_settings` lists it.
 const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
     WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
     SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";
@@ -40,12 +42,13 @@ const NOT_QUERYABLE: [&str; 2] = ["42501", "55000"];
 /// A table, a partitioned table with all its partitions, or a populated materialized view.
 #[derive(Debug, Default)]
 pub struct Relation {
-    /// With its schema, quoted for SQL.
+    /// The schema-qualified name, quoted for SQL.
     pub name: String,
     pub(crate) is_view: bool,
-    /// It has computed values that `pg_dump` leaves out, and that might differ if they were computed again.
+    /// Whether the relation has computed values that might differ if they were computed again. `pg_dump` leaves such
+    /// values out.
     pub(crate) is_computed: bool,
-    /// The OIDs of the relations that store the rows: this one, or its partitions.
+    /// The OIDs of the leaves, which are the relations that store the rows: either this relation or its partitions.
     pub(crate) leaf_oids: Vec<i64>,
     pub(crate) leaf_names: Vec<String>,
     /// The columns, excluding generated ones.
@@ -72,13 +75,14 @@ pub async fn list(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
 }
 
 impl Relation {
-    /// Such as `table public.visit`.
+    /// The relation's kind and name, such as `table public.visit`.
     pub fn label(&self) -> String {
         label(&self.name, self.is_view)
     }
 
-    /// Whether a query on the relation is safe. `current` is a second session of the dump role. It is needed because
-    /// the planner uses the current indexes, not those of the snapshot.
+    /// Whether a query on the relation is safe. `current` is a second session of the dump role, outside the snapshot.
+    /// The check runs in that session, because the planner uses the indexes that exist now, even if the snapshot does
+    /// not show them.
     pub(in crate::backup) async fn can_be_queried(
         &self,
         session: &mut PgConnection,
@@ -111,8 +115,8 @@ impl Relation {
         }
     }
 
-    /// Whether a query on some of its leaves is safe to plan. A migration can change the result at any time, so call it
-    /// just before each query.
+    /// Whether a query on the given leaves is safe to plan. A migration can change the answer at any time, so call
+    /// this method just before each query.
     pub(in crate::backup) async fn is_safe_to_plan(
         &self,
         current: &mut PgConnection,

@@ -57,8 +57,8 @@ impl Checks {
         Ok(Checks(checks))
     }
 
-    /// Drops the constraint that rejected a row, if [`Checks::drop_all`] kept it. Returns whether the constraint is
-    /// known.
+    /// Drops the constraint that rejected a row, if [`Checks::drop_all`] kept it. Returns whether `self` lists a
+    /// constraint of that name.
     pub(super) async fn drop_violated(
         &self,
         session: &mut PgConnection,

@@ -1,8 +1,8 @@
 //! Lets a load write the backup's rows into materialized views and generated columns, which plain SQL cannot do.
 //!
 //! A superuser edits the catalogs for the duration of the load, but reads and writes no rows. During the load, a
-//! generated column is an ordinary column. A materialized view's query is replaced by one that selects from a staging
-//! table. The rows are copied into that table, and the view is refreshed.
+//! generated column becomes an ordinary column, and a materialized view selects from a staging table instead of
+//! running its own query. The rows are copied into the staging table, and the view is refreshed.
 
 use reeve_storage::backup::RowSet;
 use sqlx::PgConnection;
@@ -24,17 +24,19 @@ pub struct CatalogEdits {
     /// Turns the stored generated columns of the tables `$1` into ordinary columns. Returns one row per column, holding
     /// the id of the transaction that changed it.
     pub make_ordinary: &'static str,
-    /// Turns the columns that the transaction `$1` changed back into generated columns.
+    /// Undoes `make_ordinary`. `$1` is the id of the transaction that made the columns ordinary.
     pub make_generated: &'static str,
-    /// Builds the statements that set the `ev_action` of a materialized view, given by OID, to the result of a query.
+    /// Builds the statements that replace a materialized view's stored query, `pg_rewrite.ev_action`. The arguments
+    /// are the view's OID and a query that returns the new `ev_action`.
     pub set_query: fn(i64, &str) -> String,
 }
 
 impl CatalogEdits {
-    /// Returns the name of a staging table in `schema`, and the statements that create it, let `role` fill it, and make
-    /// the materialized view select from it. All names must be quoted already.
+    /// Returns the name of a staging table in `schema`, and a list of statements. The statements create the table, let
+    /// `role` fill it, and make the materialized view select from it. All names must be quoted already.
     ///
-    /// The superuser owns the table, so that `role` cannot change its columns to types other than the view's.
+    /// The superuser owns the table, so that `role` cannot change the column types. They must match the view's column
+    /// types.
     pub(crate) fn stage_view(
         &self,
         schema: &str,
@@ -44,8 +46,8 @@ impl CatalogEdits {
     ) -> (String, Vec<Statement>) {
         let table = format!("{schema}.rows_{oid}");
         let statements = vec![
-            // Autovacuum is off, because analyzing a range type can call a tenant's function as the table's owner, a
-            // superuser.
+            // Autovacuum is off, because analyzing a column of a range type can call a tenant's function. That
+            // function would run as the table's owner, who is a superuser.
             format!("CREATE UNLOGGED TABLE {table} (LIKE {name}) WITH (autovacuum_enabled = false)"),
             format!("GRANT USAGE ON SCHEMA {schema} TO {role}"),
             format!("GRANT SELECT, INSERT ON {table} TO {role}"),
@@ -81,7 +83,8 @@ pub(super) struct Computed<'a> {
 }
 
 impl<'a> Computed<'a> {
-    /// Edits the catalogs. Also returns, for each set whose relation exists, the table to copy its rows into.
+    /// Edits the catalogs. Also returns the row sets to load, each with the table to copy its rows into. A row set is
+    /// left out if its relation does not exist.
     pub(super) async fn prepare<'s>(
         server: &'a Server,
         side: &'a SideDatabase<'a>,
@@ -114,7 +117,7 @@ impl<'a> Computed<'a> {
         Ok((computed, targets))
     }
 
-    /// Returns the name of the staging table.
+    /// Makes a materialized view select from a new staging table, and returns the table's name.
     async fn stage(&mut self, oid: i64, name: String) -> Result<String, Error> {
         let (schema, owner) = (quoted(self.side.name()), self.side.owner().quoted());
         let (table, mut statements) = self.edits.stage_view(&schema, &owner, oid, &name);
@@ -148,7 +151,7 @@ impl<'a> Computed<'a> {
         let restored =
             sqlx::query(self.edits.make_generated).bind(transaction).execute(&mut superuser).await?;
         if restored.rows_affected() != self.columns.len() as u64 {
-            let why = "a function of the dump altered a generated column while its rows were loaded";
+            let why = "a function in the dump altered a generated column while the rows were being loaded";
             return Err(Error::permanent("LOAD_FAILED", why));
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Gives an imported database its owners and privileges.
 //!
-//! If the dump grants table privileges to a role that the channel maps to the application, the dump's grants apply.
-//! Otherwise the grants in the channel's migration files apply. For example, a table that those files make append-only
-//! is then also append-only in the imported tenant.
+//! A channel can map a role of the source server to the tenant's application role. If the dump grants table privileges
+//! to such a role, the dump's grants apply. Otherwise the grants in the channel's migration files apply. For example,
+//! if those files make a table append-only, the table is also append-only in the imported tenant.
 
 use std::collections::BTreeSet;
 
@@ -33,13 +33,13 @@ const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
 
 /// The privileges that an imported database is to get.
 pub struct Grants {
-    /// Whether the dump's grants apply. If not, [`Grants::apply`] needs the grants of the channel's files.
+    /// Whether the dump's grants apply. If not, [`Grants::apply`] needs the grants from the channel's migration files.
     pub dump_decides: bool,
     ownership: Vec<String>,
     of_dump: Vec<Mapped>,
 }
 
-/// Sets up the automatic privileges, and reads the dump's.
+/// Sets up Reeve's automatic privileges, and reads the dump's grants.
 pub async fn prepare(
     server: &Server,
     tenant: &TenantId,
@@ -47,8 +47,8 @@ pub async fn prepare(
     session: &mut PgConnection,
     entries: &[Entry],
 ) -> Result<Grants, Error> {
-    // Reeve records in this comment which automatic grants it has made. An exported dump has the comment but not those
-    // grants, so remove the comment.
+    // Reeve uses the comment on the schema `_reeve` to record which automatic grants it has made. An exported dump
+    // has that comment but not the grants, so remove the comment.
     attempt(session, format!("{SET_CATALOG_ONLY}; COMMENT ON SCHEMA _reeve IS NULL")).await?;
     privileges::prepare(server, session, tenant, setup).await?;
 
@@ -93,8 +93,8 @@ impl Grants {
         let Grants { dump_decides, ownership: mut statements, of_dump } = self;
         statements.extend(of_files);
         statements.extend(of_dump.into_iter().map(|one| {
-            // On the source, revoking a routine from PUBLIC also took it from the application. Here the application has
-            // an automatic grant as well, so revoke that too.
+            // On the source, revoking a routine's privileges from PUBLIC also stopped the application from calling
+            // the routine. Here the application has an automatic grant of its own, so revoke that grant too.
             let is_routine = one.sql.starts_with("REVOKE ALL ON FUNCTION")
                 || one.sql.starts_with("REVOKE ALL ON PROCEDURE");
             match dump_decides && is_routine && one.sql.ends_with(" FROM PUBLIC") {
@@ -110,8 +110,8 @@ impl Grants {
     }
 }
 
-/// Maps the owners of the dump's tables to the tenant's owner role, unless the channel already maps them. An empty map
-/// stays empty.
+/// Maps the owners of the dump's tables to the tenant's owner role, unless the channel already maps them. If `roles`
+/// is empty, nothing is added.
 pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     let mut all = roles.clone();
     for entry in entries.iter().filter(|entry| entry.kind == "TABLE" && !roles.is_empty()) {
@@ -120,8 +120,8 @@ pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     all
 }
 
-/// Rewrites a policy to use the tenant's roles. Fails with the first unmapped name, which could be an unrelated role on
-/// this server.
+/// Rewrites a policy to use the tenant's roles. If the policy names an unmapped role, returns the first such name as
+/// the error, because that name could belong to an unrelated role on this server.
 pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
     let mapped = map_roles(sql, roles);
     match mapped.unknown.into_iter().find(|name| !name.starts_with(tenant.as_str())) {
@@ -130,8 +130,9 @@ pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<St
     }
 }
 
-/// Reduces a grant on a schema to USAGE. Returns `None` for statements that could break an isolation rule or lock out
-/// the schema's owner: other statements about a schema, statements about the database, and default grants to PUBLIC.
+/// Reduces a grant on a schema to USAGE. Returns `None` for any other statement about a schema, for a statement about
+/// the database, and for a default grant to PUBLIC. Such statements could break an isolation rule or lock out the
+/// schema's owner.
 fn without_create(sql: &str) -> Option<String> {
     if sql.contains(" ON SCHEMA ") {
         return Some(sql.replacen("GRANT ALL ", "GRANT USAGE ", 1))

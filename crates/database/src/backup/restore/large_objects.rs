@@ -10,14 +10,14 @@ use crate::error::Error;
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Whether the session may create large objects. It may if the tenant's channel allows them, or if the admin account
-/// could not revoke the privilege.
+/// Whether the session may create large objects. This is true if the tenant's channel allows large objects, or if the
+/// admin account could not revoke the privilege to create them.
 pub(super) async fn are_allowed(session: &mut PgConnection) -> Result<bool, Error> {
     let query = "SELECT pg_catalog.has_function_privilege('pg_catalog.lo_from_bytea(oid, bytea)', 'EXECUTE')";
     Ok(sqlx::query_scalar(query).fetch_one(session).await?)
 }
 
-/// Reads a block of large objects to its end. Without a loader, they are skipped.
+/// Reads a block of large objects to its end, and loads them. If `loader` is `None`, the objects are skipped.
 pub(super) async fn load(
     archive: &mut Archive<'_>,
     loader: Option<&Loader<'_>>,

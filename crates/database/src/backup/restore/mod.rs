@@ -42,8 +42,8 @@ use crate::schema::{Channel, baseline, extensions};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Hosted databases often have this extension. It holds no data, so it is silently skipped unless it is in
-/// `allowed_extensions`.
+/// Hosted databases often have this extension. Unless `allowed_extensions` lists it, the restore skips it silently.
+/// That is safe, because the extension holds no data.
 const STATISTICS: &str = "pg_stat_statements";
 const DUPLICATE_SCHEMA: &str = "42P06";
 /// The settings that `pg_restore` uses. There is no lock timeout, because a restore runs in two sessions, which may
@@ -51,7 +51,8 @@ const DUPLICATE_SCHEMA: &str = "42P06";
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
-/// Lets the owner fill extensions' configuration tables, whose rows a dump holds.
+/// Lets the tenant's owner role fill the configuration tables of extensions, because a dump includes the rows of those
+/// tables.
 const CONFIGURATION_TABLES: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN SELECT id FROM pg_extension, unnest(extconfig) AS id \
     WHERE has_table_privilege(id, 'SELECT WITH GRANT OPTION') \
     LOOP EXECUTE format('GRANT SELECT, INSERT, UPDATE ON %s TO %I', one, left(current_database(), 14) || '_ddl'); END LOOP; END $reeve$";
@@ -77,10 +78,10 @@ pub struct Restore<'a> {
     pub accepts_differences: bool,
 }
 
-/// The result of a restore, with what the caller needs to run `ANALYZE`.
+/// The result of a restore. It includes the statements that the caller must run before and after `ANALYZE`.
 pub struct Restored {
     pub set_path: String,
-    /// Statements to run after the analysis.
+    /// Statements to run after `ANALYZE`.
     pub cleanup: Vec<String>,
     /// How many rows were loaded, if they were masked.
     pub masked_rows: Option<u64>,
@@ -157,7 +158,7 @@ impl Restore<'_> {
         let refreshes = script.jobs(Phase::Refresh);
         if failed_policies.is_empty() && !refreshes.is_empty() {
             failed.extend(in_order(session, refreshes).await?);
-            // A constraint may read a materialized view.
+            // A constraint may have failed because it reads a materialized view that was still empty, so try again.
             failed = retry(session, failed).await?;
         } else {
             for refresh in refreshes {
@@ -182,8 +183,8 @@ impl Restore<'_> {
         })
     }
 
-    /// Refuses a table with `FORCE ROW LEVEL SECURITY`, unless the account can bypass row-level security. Neither the
-    /// comparison nor a later backup could read all its rows.
+    /// Refuses a table with `FORCE ROW LEVEL SECURITY`, unless the account can bypass row-level security. Without that
+    /// ability, neither the comparison nor a later backup could read all of the table's rows.
     fn refuse_forced_row_security(&self, entries: &[Entry]) -> Result<(), Error> {
         let enabled: BTreeSet<(&String, &String)> = entries
             .iter()
@@ -250,8 +251,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Records a permanent error as a difference if the operator accepts differences. Otherwise fails now, not after a
-    /// long load.
+    /// Records a permanent error as a difference if the operator accepts differences. Otherwise returns the error, so
+    /// that the restore fails at once instead of after a long load.
     fn go_on_without(&self, object: &str, error: Error, differences: &mut Differences) -> Result<(), Error> {
         if !(self.accepts_differences && error.is_permanent()) {
             return Err(error);
@@ -298,8 +299,8 @@ impl Restore<'_> {
         };
         self.server.in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()]).await?;
         if let Some(channel) = self.upload_channel {
-            // Load the migration history first, so that a mismatch fails early. The client sends those tables first if
-            // it can.
+            // Load the migration history first, so that the import fails early if the history does not match the
+            // channel. The client sends the history tables first if it can.
             let history = script.history_blocks(&channel.setup);
             rows.load(archive, sessions, Some(history), differences).await?;
             // Check the history only if every table and row so far was restored. Otherwise the history may be
@@ -315,7 +316,7 @@ impl Restore<'_> {
         }
     }
 
-    /// The dump's policies, with this tenant's roles.
+    /// The dump's policies, rewritten to name this tenant's roles.
     async fn policies(&self, script: &Script, differences: &mut Differences) -> Result<Vec<Job>, Error> {
         let tenant = self.tenant;
         let roles =
@@ -363,7 +364,8 @@ impl Script {
         self.of_phase(phase).map(job).collect()
     }
 
-    /// The rows of Reeve's ledger, and of the migration tool's tables.
+    /// The ids of the blocks that hold the migration history: the rows of Reeve's ledger and of the migration tool's
+    /// tables.
     fn history_blocks(&self, setup: &Setup) -> BTreeSet<i64> {
         let is_history = |entry: &&Entry| {
             let name = (entry.schema.as_str(), entry.name.as_str());
@@ -398,8 +400,8 @@ impl Script {
     }
 }
 
-/// Reports the objects that still fail. Where possible a constraint is added as `NOT VALID`, so that it applies to new
-/// rows.
+/// Reports the objects that could not be created. Where possible, a failed constraint is added as `NOT VALID`, so that
+/// it at least applies to new rows.
 async fn give_up(
     session: &mut PgConnection,
     failed: Failed,

@@ -7,7 +7,7 @@ use crate::backup::archive::Entry;
 /// The phases of a restore, in execution order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Schemas and extensions, some of which exist already or need a superuser.
+    /// Schemas and extensions. Some of them exist already, and only a superuser can create certain extensions.
     Extensions,
     Definitions,
     Rows,
@@ -40,7 +40,8 @@ pub(super) fn phase(entry: &Entry) -> Phase {
         kind if kind.starts_with("PUBLICATION") || kind.starts_with("SUBSCRIPTION") => Phase::Never,
         "COMMENT" if is_on(&["DATABASE ", "EXTENSION ", "PUBLICATION ", "SUBSCRIPTION "]) => Phase::Never,
         "ACL" if is_on(&["DATABASE ", "LARGE OBJECT"]) => Phase::Never,
-        // An upload has such triggers if it was dumped from a frozen or blocked tenant.
+        // An uploaded dump has the agent's triggers if the tenant's writes were frozen, or blocked by a quota, when
+        // the dump was made.
         "TRIGGER" if entry.is_agent_trigger() => Phase::Never,
         "SCHEMA" | "EXTENSION" => Phase::Extensions,
         "TABLE DATA" | "BLOB" | "BLOB METADATA" | "BLOBS" => Phase::Rows,
@@ -55,8 +56,8 @@ pub(super) fn phase(entry: &Entry) -> Phase {
     }
 }
 
-/// The entry's object, named as in the comparison of definitions. A failed object is then reported once, and not again
-/// by the comparison.
+/// The name of the entry's object in messages. The comparison of definitions uses the same name, so an object that
+/// fails to restore is not reported a second time by the comparison.
 pub(super) fn object(entry: &Entry) -> String {
     let (kind, schema, name) = (entry.kind.to_lowercase(), &entry.schema, &entry.name);
     let prefix = if schema.is_empty() { String::new() } else { format!("{schema}.") };
@@ -72,13 +73,13 @@ pub(super) fn object(entry: &Entry) -> String {
     }
 }
 
-/// Whether SQL from a dump may find an operator through the `search_path`. These syntax forms cannot schema-qualify the
-/// operator.
+/// Whether SQL from a dump may need the `search_path` to find an operator. The syntax forms listed here use an
+/// operator implicitly, so the dump cannot qualify that operator with its schema.
 pub(super) fn has_implicit_operator(sql: &str) -> bool {
     ["IS DISTINCT FROM", "NULLIF(", "USING (", "CASE ", " IN (", "ROW("].iter().any(|form| sql.contains(form))
 }
 
-/// Replaces the names of any tenant's roles with this tenant's.
+/// Replaces each tenant role name in `sql` with the name of the corresponding role of `tenant`.
 pub(super) fn with_roles_of(tenant: &TenantId, sql: &str) -> String {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
     let replace = |piece: &str| {

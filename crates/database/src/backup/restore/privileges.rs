@@ -1,4 +1,5 @@
-//! Restores the owners and privileges of a backup, with this tenant's roles in place of the original's.
+//! Restores the owners and privileges of a backup. This tenant's roles replace the roles of the tenant that was backed
+//! up.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -17,7 +18,8 @@ const NOT_GRANTABLE: [&str; 5] = ["42501", "42704", "42883", "42P01", "3F000"];
 
 /// The kinds of object that the tenant's group role can own. The application's logins are members of that role.
 pub(super) const OWNABLE: [&str; 6] = ["TABLE", "SEQUENCE", "VIEW", "FUNCTION", "PROCEDURE", "AGGREGATE"];
-/// Finds privileges that the tenant may grant but the isolation check refuses, with the statements that revoke them.
+/// Finds privileges that a tenant is able to grant, but that the isolation check forbids. Each row has the privilege
+/// and a statement that revokes it.
 const TOO_WIDE: &str = "
     SELECT format('privilege CREATE on schema %I', nspname), format('REVOKE CREATE ON SCHEMA %I FROM PUBLIC', nspname)
     FROM pg_namespace, aclexplode(nspacl) a WHERE a.grantee = 0 AND a.privilege_type = 'CREATE'
@@ -70,8 +72,9 @@ pub(super) async fn grant(
     Ok(())
 }
 
-/// The comment on the schema `_reeve` in which [`crate::schema::privileges`] records its options, if the backup has
-/// one. A backup with this comment is restored with exactly the privileges that it contains, and no automatic ones.
+/// Returns the backup's comment on the schema `_reeve`, if any. [`crate::schema::privileges`] records its options in
+/// that comment. If the comment exists, the restore grants exactly the privileges in the backup, and adds no automatic
+/// privileges.
 pub fn options(entries: &[Entry]) -> Option<&str> {
     let is_it = |entry: &&Entry| {
         entry.kind == "COMMENT"
@@ -81,7 +84,8 @@ pub fn options(entries: &[Entry]) -> Option<&str> {
     entries.iter().find(is_it).map(|entry| entry.create.as_str())
 }
 
-/// Whether the backup's channel maps a role to the reader role. Its migrations then decide what that role may read.
+/// Whether the backup's channel maps a role to the reader role. If so, the channel's migrations decide what the reader
+/// role may read.
 pub(super) fn names_reader(entries: &[Entry]) -> bool {
     options(entries).is_some_and(|comment| comment.contains("\"reader\": true"))
 }
@@ -89,7 +93,7 @@ pub(super) fn names_reader(entries: &[Entry]) -> bool {
 /// If the tenant's group role owned this object, returns SQL that gives the object back to that role. The owner matters
 /// because views and `SECURITY DEFINER` functions run with their owner's row-level security.
 ///
-/// For a materialized view, the group only gets `SELECT`, which it had implicitly as the owner.
+/// For a materialized view, the group role only gets `SELECT`, which it had implicitly as the owner.
 /// [`crate::schema::privileges::grant`] later chooses the view's owner for this version of PostgreSQL.
 fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     TenantId::parse(&entry.owner).ok()?;
@@ -106,8 +110,8 @@ fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     })
 }
 
-/// The statements of a privilege entry. Statements that switch to the grantor's role are left out. So are grants to
-/// personal logins, because in a clone they would name the roles of the original tenant.
+/// The statements of a privilege entry. Statements that switch to the grantor's role are left out. Grants to personal
+/// logins are left out too, because in a clone they would name the roles of the original tenant.
 pub(super) fn grants(sql: &str, keeps_reader: bool) -> Vec<String> {
     let Ok(statements) = reeve_schema::split("the dump", sql) else {
         return vec![sql.to_owned()];

@@ -28,15 +28,15 @@ const MESSAGE_BYTES: usize = 64 << 10;
 /// A rejected batch is split in halves until the bad rows are isolated. This many splits isolate about 500 bad rows per
 /// table. After that, a rejected batch is left out entirely.
 const SPLITS_MAX: u32 = 8_000;
-/// Also raised for a row that belongs in another partition.
+/// PostgreSQL also raises this SQLSTATE for a row that belongs in another partition.
 const CHECK_VIOLATION: &str = "23514";
 
 /// Where the rows of one block go.
 pub(super) struct Target {
-    /// Such as `table public.visit`.
+    /// The name in messages, such as `table public.visit`.
     object: String,
     set_path: String,
-    /// The table and its columns. `None`: the block holds `INSERT` statements.
+    /// The table and its columns, or `None` if the block holds `INSERT` statements.
     copy: Option<(String, Vec<String>)>,
     splits: AtomicU32,
     /// How many rows were left out, and the reason for the first one.
@@ -51,7 +51,7 @@ pub(super) struct Rows<'a> {
     /// If set, every row is masked before it reaches PostgreSQL.
     pub(super) masking: Option<&'a Plan>,
     pub(super) checks: &'a Checks,
-    /// `None`: large objects are skipped.
+    /// The loader for large objects, or `None` to skip them.
     pub(super) large_objects: Option<&'a Loader<'a>>,
     pub(super) encoding: Option<String>,
     pub(super) progress: &'a Progress,

@@ -32,13 +32,13 @@ const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::tex
 pub(crate) struct SearchPath {
     /// The source database's path.
     first: Vec<String>,
-    /// All schemas. They are appended because the application may have set its own path, which the dump does not
-    /// record.
+    /// All schemas. They are appended to the path, because the application may have used a `search_path` of its own,
+    /// and a dump does not record that setting.
     all: Vec<String>,
 }
 
 impl SearchPath {
-    /// The schemas must exist by now.
+    /// Determines the path for restoring a dump. The dump's schemas must already exist.
     pub(super) async fn read(session: &mut PgConnection, entries: &[Entry]) -> Result<SearchPath, Error> {
         let properties = entries.iter().filter(|entry| entry.kind == "DATABASE PROPERTIES");
         let mut lines = properties.flat_map(|entry| entry.create.lines());
@@ -50,7 +50,7 @@ impl SearchPath {
         drop(lines);
         let mut path = SearchPath::after(session, set_dumped).await?;
         if entries.iter().all(|entry| entry.kind != "SEARCHPATH") {
-            // A dump from before 2018 expects each object's own schema to be the first.
+            // A dump from before 2018 expects each object's own schema to come first in the path.
             path.first.clear();
         }
         Ok(path)
@@ -68,13 +68,14 @@ impl SearchPath {
             attempt(session, set).await?;
         }
         let mut first: Vec<String> = sqlx::query_scalar(CURRENT).fetch_one(&mut *session).await?;
-        // When it is not listed, `pg_catalog` is searched first, as the dump's definitions expect.
+        // The dump's definitions expect `pg_catalog` to be searched first. PostgreSQL does that when the path does
+        // not list `pg_catalog`.
         first.retain(|schema| schema != "pg_catalog");
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         Ok(SearchPath { first, all })
     }
 
-    /// The `SET search_path` statement for an object in `schema`, which may be empty.
+    /// The `SET search_path` statement for an object in `schema`. Pass an empty string if no schema applies.
     pub(crate) fn set_for(&self, schema: &str) -> String {
         let mut seen = BTreeSet::from(["", "pg_catalog"]);
         let first = self.first.iter().map(String::as_str);
@@ -83,8 +84,8 @@ impl SearchPath {
         format!("SET search_path = {}", path.join(", "))
     }
 
-    /// Sets the path on the functions that need it, for the duration of the load. Returns the statements that undo
-    /// that.
+    /// Sets a `search_path` on the functions that need one during the load. Returns the statements that reset the
+    /// setting afterwards.
     pub(crate) async fn lend_to_functions(&self, session: &mut PgConnection) -> Result<Vec<String>, Error> {
         attempt(session, SET_CATALOG_ONLY.to_owned()).await?;
         let functions: Vec<(String, String)> =

@@ -25,7 +25,7 @@ impl Rejection {
     /// Converts the error of a rejected statement. If the connection or the server is at fault instead, returns `Err`,
     /// so that the whole step is retried.
     ///
-    /// The reason may include names that occur in `definition`.
+    /// `definition` is the statement's SQL. Names that occur in it are not redacted from the rejection's reason.
     pub fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
         let rejected = error.as_database_error();
         let Some(rejected) = rejected.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) else {
@@ -74,12 +74,12 @@ pub async fn attempt(session: &mut PgConnection, sql: String) -> Result<Option<R
 /// The statements that create one object.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
-    /// Such as `index public.visit_day`.
+    /// The name in messages, such as `index public.visit_day`.
     pub(super) object: String,
-    /// A `SET search_path`.
+    /// The `SET search_path` statement to run before `sql`.
     pub(super) set_path: String,
     pub(super) sql: String,
-    /// It adds a constraint that can be `NOT VALID`.
+    /// Whether the job adds a constraint that can be marked `NOT VALID`.
     pub(super) can_skip_validation: bool,
 }
 
@@ -107,7 +107,7 @@ pub(super) async fn in_parallel(
 }
 
 /// Retries the failed jobs until a pass makes no progress. A dump does not record what a function's body depends on, so
-/// a job may succeed only after a later one.
+/// a job may fail until a later job has created an object that it needs.
 pub(super) async fn retry(session: &mut PgConnection, mut failed: Failed) -> Result<Failed, Error> {
     loop {
         let count = failed.len();

@@ -179,7 +179,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     all
 }
 
-/// Adds commands that create, report on, refuse and change streams to the sample log of all commands.
+/// Extends the sample log of all commands. The added commands create, report on, refuse and change streams.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     world.say(allow_loopback(true));
@@ -205,7 +205,7 @@ pub fn add_to_log(world: &mut TestCluster) {
 }
 
 #[test]
-fn a_stream_needs_an_allowed_host_and_region_new_agents_and_capacity() {
+fn creating_a_stream_checks_the_host_the_region_the_agents_and_the_limits() {
     let mut old = cluster();
     assert_refused(old.say(create(own(1))).outcome, "not an allowed host");
     done(&mut old, allow_loopback(true));
@@ -269,7 +269,8 @@ fn a_sink_is_remembered_after_its_stream_and_its_tenant_are_gone() {
         family(world, 1).sinks.into_iter().map(|(_, sink)| sink.url).collect()
     };
     assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
-    // Release 0.2 stored no former sinks. Without them, the audit log reveals only the sink of the tenant's own stream.
+    // Release 0.2 stored no former sinks, which leaves the audit log as the only source. The log shows the sink of
+    // the tenant's own stream, but not the sink of the channel's stream.
     world.state.former_sinks.clear();
     assert_eq!(urls(&world), ["http://localhost:10"]);
 }
@@ -287,7 +288,7 @@ fn table_names_are_normalized() {
 }
 
 #[test]
-fn a_refused_stream_leaves_only_its_reason_and_does_not_raise_the_wal_level() {
+fn a_refused_stream_is_recorded_as_refused_and_does_not_raise_the_wal_level() {
     let mut world = world();
     let has = |world: &TestCluster, accepted| cdc::has_streams(&world.state, &name("vn-1"), accepted);
     for (number, spec) in [(1, own(1)), (2, of_channel(2))] {
@@ -344,7 +345,7 @@ fn only_significant_changes_in_the_primarys_report_are_committed() {
 }
 
 #[test]
-fn a_stream_stops_visibly_when_it_may_no_longer_send() {
+fn a_stream_that_may_no_longer_send_is_shown_as_stopped_or_paused() {
     let mut world = world();
     done(&mut world, create(of_channel(1)));
     let [first, third] = [1, 3].map(|number| streams_of(&world, number).remove(0).id);
@@ -389,7 +390,7 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
     done(&mut world, manage(&id(1), None, Action::Pause));
     let mut evaluation = AlertEvaluation::default();
     alert_rules::streams::evaluate(&mut evaluation, &world.state, &Observations::new(), Stamp(0));
-    assert!(evaluation.wrong.is_empty(), "a pause ends the alert of a stopped stream");
+    assert!(evaluation.wrong.is_empty(), "pausing a stopped stream clears its alert");
     assert!(world.say(manage(&id(1), None, Action::Pause)).record.is_none());
     assert_refused(world.say(manage(&third, Some(3), Action::Resume)).outcome, "resume that");
     assert_refused(world.say(manage(&third, Some(3), Action::Delete)).outcome, "pause it");
@@ -402,7 +403,7 @@ fn a_stream_stops_visibly_when_it_may_no_longer_send() {
 }
 
 #[test]
-fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
+fn a_stream_is_healthy_only_with_a_recent_report_from_the_primary() {
     let mut world = world();
     done(&mut world, create(own(1)));
     assert_eq!(shown(&world, 1, seen(Phase::Streaming), 60_000).0, Phase::Pending);
@@ -433,7 +434,7 @@ fn only_a_recent_report_of_the_primary_shows_a_stream_as_healthy() {
 }
 
 #[test]
-fn a_restore_and_a_move_begin_a_generation_and_a_deletion_ends_the_stream() {
+fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the_stream() {
     let mut world = world();
     done(&mut world, create(own(1)));
     done(&mut world, news(&id(1), 1, News::Position(at(7, 1))));
@@ -541,7 +542,8 @@ fn a_warning_names_the_standby_that_is_not_ready_and_the_remedy() {
     done(&mut world, create(own(1)));
     done(&mut world, news(&id(1), 1, News::Position(at(5, 1))));
     let (world, slot) = (world.with_standbys(), format!("reeve_{}_1", id(1)));
-    // Columns: major version, a setting of vn-2, whether its agent is current, whether it has the slot, the warning.
+    // Columns: the primary's PostgreSQL version, a setting of the standby vn-2, whether vn-2's agent is up to date,
+    // whether vn-2 has the replication slot, and the expected warning.
     for (version, setting, is_current, has_slot, expected) in [
         ("16.4", None, true, false, None),
         ("18.1", None, true, true, None),

@@ -1,4 +1,4 @@
-//! Edits of change streams, their last events, and streams that wait.
+//! Tests edits of change streams, the last event of a deleted tenant's stream, and the status of a waiting stream.
 
 use reeve_domain::cluster::keys::{envelopes, rewrap};
 use reeve_domain::cluster::version;
@@ -145,7 +145,7 @@ fn an_edit_of_tables_takes_effect_atomically_after_its_check() {
 }
 
 #[test]
-fn a_channels_edit_needs_every_tenants_check_and_stores_each_earlier_rule_set_once() {
+fn an_edit_of_a_channel_stream_is_checked_for_every_tenant_and_stores_old_rules_once() {
     let mut world = running(of_channel(1));
     let members = [1, 2, 3].map(|number| streams_of(&world, number).remove(0).id);
     let refused = propose(&mut world, table("a"));
@@ -169,7 +169,7 @@ fn a_channels_edit_needs_every_tenants_check_and_stores_each_earlier_rule_set_on
     assert_eq!(earlier(&world, 2), ["", "public.a"]);
     assert_eq!(edits(&world).earlier.len(), 2);
 
-    // The edit waits for tenant 3's check. Once that tenant is deleted, the edit takes effect without it.
+    // The edit waits for tenant 3's check. Once tenant 3 is deleted, the edit takes effect without that check.
     let number = propose(&mut world, table("c"));
     check(&mut world, &members[0], number, "");
     check(&mut world, &members[1], number, "");
@@ -202,7 +202,7 @@ fn earlier_rules_are_bounded_and_a_new_snapshot_frees_them() {
 }
 
 #[test]
-fn an_edit_is_checked_like_a_creation_and_needs_new_agents() {
+fn an_edit_is_validated_like_a_new_stream_and_needs_upgraded_agents() {
     let mut old = world();
     done(&mut old, create(own(1)));
     assert_refused(old.say(edit(&old, table("a"))).outcome, "upgrade agent vn-1");
@@ -232,7 +232,8 @@ fn an_edit_is_checked_like_a_creation_and_needs_new_agents() {
     let of_another = edit(&world, |spec| spec.source = cdc::Source::Tenant(tenant(2)));
     assert_refused(world.say(of_another).outcome, "no stream");
 
-    // A stopped stream is sent to no agent, so no agent could check an edit. The edit takes effect at once.
+    // A stopped stream is not sent to any agent, so no agent can check an edit. The edit therefore takes effect at
+    // once.
     let replaced = propose(&mut world, table("a"));
     done(&mut world, allow_loopback(false));
     let number = propose(&mut world, table("b"));
@@ -246,7 +247,7 @@ fn an_edit_is_checked_like_a_creation_and_needs_new_agents() {
 }
 
 #[test]
-fn a_sink_that_ever_got_unmasked_rows_is_not_called_masked() {
+fn a_sink_that_ever_got_unmasked_rows_is_not_reported_as_masked() {
     let masked = |is_masked: bool, port: u16| {
         move |spec: &mut Spec| {
             spec.mask = is_masked.then(|| vec![1]);
@@ -311,7 +312,7 @@ fn a_deleted_tenants_stream_is_kept_until_its_last_event_is_sent() {
 }
 
 #[test]
-fn a_key_rotation_reaches_the_secrets_of_proposed_edits_and_ended_streams() {
+fn a_key_rotation_rewraps_the_secrets_of_proposed_edits_and_ended_streams() {
     let mut world = running(of_channel(1));
     erase::delete(&mut world, 1, true);
     propose(&mut world, table("a"));
@@ -325,7 +326,7 @@ fn a_key_rotation_reaches_the_secrets_of_proposed_edits_and_ended_streams() {
 }
 
 #[test]
-fn a_stream_that_waits_has_a_lag_and_an_alert() {
+fn a_waiting_stream_shows_its_lag_and_raises_an_alert() {
     let world = running(own(1));
     let waiting = "waiting for a transaction";
     for (phase, waits, resending, detail) in [

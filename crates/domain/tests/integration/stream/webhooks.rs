@@ -1,4 +1,5 @@
-//! Which changes become events, in which order they are delivered, and who may manage a webhook.
+//! Tests which changes become webhook events, in which order the events are delivered, and which principals may manage
+//! a webhook.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +96,7 @@ fn hook(world: &TestCluster) -> &Webhook {
     &world.state.webhooks.hooks[&name("billing")]
 }
 
-/// The events since the last call, each as its type, slug or group, and cause.
+/// Returns one line for each event since the last call. A line has the event's type, its slug or group, and its cause.
 fn news(world: &TestCluster, seen: &mut u64) -> Vec<String> {
     let log = &world.state.webhooks.log;
     let line = |event: &Event| {
@@ -112,7 +113,7 @@ fn newest(world: &TestCluster) -> Data {
 }
 
 #[test]
-fn a_tenants_events_appear_when_the_change_has_happened() {
+fn a_tenants_event_is_logged_only_after_the_change_is_complete() {
     let (mut world, seen) = (subscribed(cluster()), &mut 0);
     world.create(4, "hue", "vn", None);
     let failed = world.operation(4);
@@ -217,7 +218,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
 }
 
 #[test]
-fn a_rollout_has_one_event_for_each_tenant_and_a_failover_one_for_the_group() {
+fn a_rollout_logs_an_event_per_tenant_and_a_failover_logs_one_group_event() {
     let mut world = subscribed(migrations::cluster());
     let from = migrations::versions(&world)[0];
     migrations::start(&mut world, migrations::one_wave());
@@ -290,7 +291,7 @@ fn a_webhooks_url_secrets_and_credentials_are_rewrapped() {
 }
 
 #[test]
-fn reported_failures_raise_the_alert_and_a_replay_outdates_a_report() {
+fn reported_failures_raise_the_alert_and_a_report_from_before_a_replay_is_ignored() {
     let mut world = subscribed(cluster());
     world.suspend_and_resume(1);
     let report = failing_report(hook(&world).revision);
@@ -326,7 +327,8 @@ fn extend(log: &mut EventLog, subjects: &str) {
     }
 }
 
-/// Runs deliveries during these seconds, skipping subject `x`. Returns the time and position of each request.
+/// Delivers events during the given range of seconds, and skips events with subject `x`. For each request, returns the
+/// second in which it was sent and the event's position in the log.
 fn deliver(
     delivery: &mut Delivery,
     log: &EventLog,
@@ -464,7 +466,7 @@ pub fn commands_of_0_3() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn an_edit_keeps_the_position_and_sends_no_token_to_another_origin() {
+fn an_edit_keeps_the_delivery_progress_and_sends_no_token_to_another_origin() {
     let mut world = subscribed(cluster());
     let revision = hook(&world).revision;
     say(&mut world, failing_report(revision)).unwrap();

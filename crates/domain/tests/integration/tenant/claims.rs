@@ -1,4 +1,4 @@
-//! Changing a tenant's claims and settings.
+//! Tests changes to a tenant's claims and settings.
 
 use reeve_domain::cluster::registry_restore::RestoreConflict;
 use reeve_domain::cluster::version;

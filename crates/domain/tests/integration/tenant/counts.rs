@@ -1,4 +1,4 @@
-//! The incremental tenant counts equal those of a full scan.
+//! Tests that counting tenants incrementally gives the same result as a full scan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use reeve_domain::{Stamp, TenantId};
 
 use crate::fixture::{TestCluster, name};
 
-/// A tenant's number, and its new status, home region and credential publication time. `None` deletes the tenant.
+/// A tenant's number and its new values: the status, the home region, and the time when its credential was published.
+/// `None` deletes the tenant.
 type Edit = (u64, Option<(Status, &'static str, u64)>);
 
 fn edit() -> impl Strategy<Value = Edit> {

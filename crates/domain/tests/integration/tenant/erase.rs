@@ -1,4 +1,4 @@
-//! Erasing a deleted tenant, and its receipt.
+//! Tests the erasure of a deleted tenant, and the receipt for the erasure.
 
 use reeve_domain::backup::deleted::give_up;
 use reeve_domain::backup::{self, store};
@@ -42,7 +42,7 @@ fn fate(world: &TestCluster, number: u64, subject: &str) -> Fate {
 }
 
 #[test]
-fn only_a_deleted_tenant_that_is_neither_held_nor_in_use_is_erased() {
+fn erasure_requires_a_deleted_tenant_that_is_neither_on_legal_hold_nor_in_use() {
     let mut world = cluster();
     assert_refused(start(&mut world, 1), "only a deleted tenant");
     assert_refused(start(&mut world, 77), "no tenant");
@@ -61,7 +61,7 @@ fn only_a_deleted_tenant_that_is_neither_held_nor_in_use_is_erased() {
     assert_refused(start(&mut world, 1), "was undeleted as");
     assert!(world.state.erasures.is_empty());
 
-    // Backups from before the undelete are stored under the tenant's first id.
+    // Backups from before the undelete are stored under the tenant's first id, so the erasure must cover both ids.
     delete(&mut world, 7, false);
     run(&mut world, 7);
     assert!([1, 7].iter().all(|number| erase::is_erased(&world.state, &tenant(*number))));
@@ -146,7 +146,7 @@ fn unreachable_copies_are_not_reported_as_erased() {
 }
 
 #[test]
-fn the_wal_archive_remains_until_its_primary_reports_that_the_tenants_wal_has_expired() {
+fn the_receipt_lists_the_wal_archive_as_remaining_until_the_tenants_wal_is_reported_expired() {
     let mut world = archiving();
     let listed = report(&world, "vn-1", &[(world.now, world.now)]);
     send(&mut world, listed);
@@ -167,7 +167,7 @@ fn the_wal_archive_remains_until_its_primary_reports_that_the_tenants_wal_has_ex
     send(&mut world, expired);
     assert_eq!(fate(&world, 1, "WAL archive of group vn-1"), Fate::Gone(None));
 
-    // A restored registry does not know the archives that began after its backup.
+    // A registry that was restored from a backup does not know about WAL archives that began after that backup.
     let revision = world.state.revision;
     world.state.leaps.push(RevisionBump { from: revision, to: revision });
     for subject in ["WAL archive of group vn-1", "what a restore has forgotten"] {

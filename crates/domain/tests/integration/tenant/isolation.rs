@@ -44,7 +44,7 @@ fn scan(world: &mut TestCluster, serial: u64, operation: u64) -> reeve_domain::A
 }
 
 #[test]
-fn a_finding_opens_closes_and_comes_back_under_the_same_id() {
+fn a_closed_finding_reopens_under_the_same_id() {
     let mut world = two();
     let grant = found(Rule::Grant, Some(1), "database t_000000000001: CONNECT to t_000000000002_a");
     let report = world.find("vn-1", vec![grant.clone()]).unwrap();
@@ -157,7 +157,7 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
     world.find("vn-1", vec![unknown(1), unknown(3)]).unwrap();
     let open: Vec<_> = world.state.findings.values().map(|f| f.tenant.clone()).collect();
     assert_eq!(open, [Some(id(3))]);
-    // Nor is a tenant reported if the leader knows it but the node that forwarded the report did not know it yet.
+    // The node that forwards a report may not know a new tenant yet. If the leader knows the tenant, no finding opens.
     let order = ReportFindings { agent: name("vn-1"), opened: vec![unknown(2)], closed: vec![] };
     assert!(say(&mut world, "vn-1", order).record.is_none());
     // A wrong owner is a finding even if the tenant is known.
@@ -167,7 +167,7 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
 }
 
 #[test]
-fn a_truncated_report_keeps_only_that_tenants_findings_of_that_rule_open() {
+fn a_truncated_list_keeps_findings_open_only_for_its_tenant_and_rule() {
     let mut world = two();
     let setting = |of, n| found(Rule::RoleSetting, Some(of), &format!("role {of}: setting {n}"));
     let more = |of| ObservedFinding::more(Rule::RoleSetting, Some(id(of)));

@@ -1,4 +1,4 @@
-//! Copies of copies, exports and streams count for a tenant's residency and erasure.
+//! Tests that a tenant's residency check and erasure receipt cover exports, streams, and copies of copies.
 
 use reeve_domain::backup::mask::rules::{Rule, TableRule};
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
@@ -40,7 +40,8 @@ fn family_for(world: &TestCluster, number: u64, sees: &dyn Fn(&TenantId) -> bool
     family
 }
 
-/// Copies `original` to tenant `number`, and backs the copy up. With a `rule`, every column is masked by it.
+/// Copies `original` to tenant `number`, and backs the copy up. If a `rule` is given, it masks every column of the
+/// copy.
 fn copy(world: &mut TestCluster, original: u64, number: u64, slug: &str, rule: Option<Rule>) {
     let clone = CloneTenant {
         original: tenant(original),
@@ -147,7 +148,7 @@ fn a_receipt_names_every_copy_even_after_an_intermediate_copy_is_erased() {
 }
 
 #[test]
-fn what_a_copy_of_a_copy_has_stored_counts_for_residency() {
+fn the_residency_check_covers_the_data_of_a_copy_of_a_copy() {
     let mut world = able_to_copy();
     copy(&mut world, 1, 20, "between", None);
     copy(&mut world, 20, 21, "second", None);

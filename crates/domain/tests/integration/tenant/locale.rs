@@ -1,4 +1,4 @@
-//! Tenants' locales: how they are spelled, and where such a tenant is placed.
+//! Tests how a locale is parsed, and where a tenant with a locale is placed.
 
 use reeve_domain::TenantId;
 use reeve_domain::machine::operation::Outcome;
@@ -25,7 +25,7 @@ fn a_locale_is_normalised_or_refused() {
 }
 
 #[test]
-fn a_tenant_with_a_locale_is_placed_only_on_an_agent_that_can_create_it() {
+fn a_tenant_with_a_locale_is_placed_only_on_an_agent_that_supports_locales() {
     let mut world = TestCluster::with_regions(&["vn"]);
     let refused = world.create_with_locale(1, "vi-VN").outcome.unwrap_err();
     assert!(refused.to_string().contains("upgrade agent vn-1"), "{refused}");
@@ -34,7 +34,7 @@ fn a_tenant_with_a_locale_is_placed_only_on_an_agent_that_can_create_it() {
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);
     world.report_config("vn-2", &[]);
-    // The second tenant goes to the same agent, although the old agent has fewer tenants.
+    // Only vn-2 supports locales. The second tenant therefore goes to vn-2 as well, although vn-1 has fewer tenants.
     for serial in [1, 2] {
         world.create_with_locale(serial, "vi-VN").outcome.unwrap();
         let id = TenantId::from_random(serial);

@@ -84,7 +84,7 @@ fn operation_of(world: &TestCluster, number: u64) -> OperationId {
 }
 
 #[test]
-fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_what_is_unfinished() {
+fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_unfinished_tenants() {
     let mut world = cluster();
     world.say(start(1, Kind::Vacuum, &[1, 2, 3])).outcome.unwrap();
     assert_eq!(advance(&mut world), [tenant(1), tenant(3)]);
@@ -114,7 +114,7 @@ fn maintenance_is_throttled_per_group_and_a_retry_repeats_only_what_is_unfinishe
 }
 
 #[test]
-fn maintenance_gives_way_to_a_backup_waits_for_a_silent_agent_and_forgets_a_deleted_tenant() {
+fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_tenant() {
     let mut world = cluster();
     world.say(start(1, Kind::Vacuum, &[1])).outcome.unwrap();
     advance(&mut world);
@@ -152,7 +152,7 @@ fn maintenance_that_is_preempted_and_then_cancelled_keeps_its_warning_about_left
 }
 
 #[test]
-fn maintenance_fails_the_tenants_of_an_old_agent_at_once() {
+fn maintenance_fails_at_once_for_tenants_whose_agent_is_too_old() {
     let mut world = cluster();
     announce(&mut world, "eu-1", &[]);
     assert_refused(world.say(start(1, Kind::Vacuum, &[3])).outcome, "upgrade agent eu-1");

@@ -1,4 +1,5 @@
-//! Password rotation: which clients hold which version, which are waited for, and what can be undone.
+//! Tests password rotation: which password version each client holds, which clients a rotation waits for, and when a
+//! rotation can be undone.
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::access::role::Role;
@@ -83,7 +84,7 @@ fn liveness(world: &TestCluster) -> AgentLiveness {
     world.liveness_of(&["vn-1"])
 }
 
-/// Commits the commands that the controller plans, and returns their number.
+/// Commits the commands that the controller plans, and returns how many there were.
 fn run_controller(world: &mut TestCluster) -> usize {
     let commands = plan(&world.state, &liveness(world), Stamp(world.now));
     for timeout in commands.iter().cloned() {
@@ -112,7 +113,7 @@ fn waits_for(world: &TestCluster, serial: u64) -> Option<OperationDecision> {
 }
 
 #[test]
-fn a_new_password_is_published_once_it_works_and_the_old_one_retired_once_unused() {
+fn a_rotation_publishes_a_working_password_and_retires_the_old_one_when_it_is_unused() {
     let mut world = hospital();
     for (who, instance) in [(EHR, "p1"), (EHR, "p2"), (LAB, "p1")] {
         assert!(read(&mut world, who, instance).outcome.is_ok());
@@ -217,7 +218,7 @@ fn a_leak_makes_a_running_rotation_skip_its_grace_period() {
     assert_eq!(
         world.state.operations[&world.operation(5)].wanted,
         None,
-        "the password has moved to the tenant"
+        "the new password has moved from the operation to the tenant"
     );
 }
 
@@ -225,7 +226,8 @@ fn a_leak_makes_a_running_rotation_skip_its_grace_period() {
 fn a_rotation_for_a_leak_replaces_a_stuck_rotation() {
     let mut world = hospital();
     let mut version = 1;
-    // The rotation is stuck either retiring the old login, or undoing the new one.
+    // The first rotation gets stuck while it retires the old login. The second gets stuck while it undoes the new
+    // login.
     for (stuck, is_published) in [(2, true), (5, false)] {
         rotate(&mut world, stuck, false);
         if is_published {
@@ -325,7 +327,7 @@ fn a_rotation_can_be_undone_only_before_it_is_published() {
 }
 
 #[test]
-fn a_password_older_than_holder_tracking_gets_the_full_grace_period() {
+fn a_password_from_before_holders_were_tracked_gets_the_full_grace_period() {
     let mut world = hospital();
     world.state.cluster.holders_since = Some(Stamp(world.now));
     world.now += 1;
@@ -373,8 +375,8 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
         instance: String::new(),
     });
     assert!(world.say_as(Actor::Principal(EHR.into()), wrong).outcome.is_err());
-    assert!(read(&mut world, EHR, "a b").outcome.is_err(), "an invalid instance name");
-    assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "a version that does not exist");
+    assert!(read(&mut world, EHR, "a b").outcome.is_err(), "the instance name is invalid");
+    assert!(acknowledge(&mut world, EHR, "p1", 3).outcome.is_err(), "version 3 does not exist");
     read(&mut world, LAB, "first");
     for process in 0..=HOLDERS_PER_PRINCIPAL_MAX {
         world.now += 1;
@@ -385,13 +387,14 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
     assert!(!holders.iter().any(|h| h.instance == "p0"), "the oldest holder is evicted");
     assert!(holders.iter().any(|h| h.instance == "first"), "one principal must not evict another's holder");
     assert_eq!(behind(&world.state, &tenant(), 2).count(), HOLDERS_PER_PRINCIPAL_MAX + 1);
-    // A process that exits acknowledges the version after the current one, and so stops being a holder.
+    // When a process exits, it acknowledges the next version, which does not exist yet. That removes the process from
+    // the holders.
     acknowledge(&mut world, EHR, "p7", 2);
     assert_eq!(world.state.holders[&tenant()].len(), HOLDERS_PER_PRINCIPAL_MAX);
 }
 
 #[test]
-fn the_schedule_rotates_the_oldest_a_few_at_a_time_and_backs_off_after_a_failure() {
+fn the_schedule_rotates_the_oldest_passwords_a_few_at_a_time_and_backs_off_after_a_failure() {
     let mut world = hospital();
     for (serial, slug) in [(20, "hue"), (21, "da-nang"), (22, "bach-mai")] {
         world.now += 1_000;
@@ -435,7 +438,7 @@ fn the_schedule_rotates_the_oldest_a_few_at_a_time_and_backs_off_after_a_failure
     assert!(silent.is_empty(), "no rotation may be due while the agent is silent");
 }
 
-/// A rotation whose wait for clients was ended by a leak, in a cluster of this version.
+/// A cluster of the given version, in which a rotation stopped waiting for clients because a leak was reported.
 fn ended_by_a_leak(cluster_version: u32) -> TestCluster {
     let mut world = hospital();
     world.state.cluster.version = cluster_version;
@@ -448,7 +451,7 @@ fn ended_by_a_leak(cluster_version: u32) -> TestCluster {
 }
 
 #[test]
-fn a_leak_is_recognised_however_its_proof_is_worded() {
+fn recognising_a_leak_does_not_depend_on_the_wording_of_a_steps_proof() {
     let world = ended_by_a_leak(RELEASE_0_4);
     let mut operation = (*world.state.operations[&world.operation(2)]).clone();
     for step in &mut operation.steps {

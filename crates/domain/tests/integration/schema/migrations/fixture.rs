@@ -18,11 +18,13 @@ use reeve_domain::{Actor, Applied, Command, OperationId, Stamp, TenantId};
 use crate::fixture::schema::push_of;
 use crate::fixture::{TestCluster, name};
 
-/// The simulated onboarding reports version 6, so tenants are one version behind.
+/// The channel's seven migrations. The simulated agents create each tenant at version 6, so every tenant starts one
+/// version behind.
 pub const VERSIONS: &str = "a b c d e f g";
 pub const AGENTS: [&str; 2] = ["vn-1", "eu-1"];
 
-/// Tenants 1 to 3 are in `vn` and 4 to 6 in `eu`. Odd ones have the label `tier=free`, even ones `tier=paid`.
+/// A cluster with tenants 1 to 3 in region `vn` and tenants 4 to 6 in `eu`. Odd-numbered tenants have the label
+/// `tier=free`, and even-numbered tenants have `tier=paid`.
 pub fn cluster() -> TestCluster {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     for agent in AGENTS {
@@ -55,7 +57,7 @@ pub fn tenant(number: u64) -> TenantId {
     TenantId::from_random(number)
 }
 
-/// One wave of all tenants.
+/// A request for a rollout that migrates all tenants in one wave.
 pub fn one_wave() -> Start {
     Start {
         id: RolloutId::from_random(1),
@@ -98,7 +100,7 @@ pub fn new_operation(world: &TestCluster) -> OperationId {
     OperationId::from_random(1_000 + world.serial)
 }
 
-/// One round of the controller. Returns the tenants whose migration it started.
+/// Runs one round of the controller. Returns the tenants whose migrations started in that round.
 pub fn round(world: &mut TestCluster) -> Vec<TenantId> {
     match decide(world, &AGENTS) {
         Decision::Migrate(tenants) => {

@@ -115,7 +115,7 @@ fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
     assert!(push(&mut world, repair("a b3 c d e f g2", "b g")).unwrap());
     assert_eq!(contents(&world), "a b3 c d e f g2");
 
-    // No tenant has applied g, so it can be replaced. Unlike a repair, that drops g's earlier checksums.
+    // No tenant has applied g, so g can be replaced. A replacement drops g's earlier checksums; a repair keeps them.
     let replace = Push { replace: true, ..push_of("a b3 c d e f g3") };
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
@@ -126,7 +126,7 @@ fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
 }
 
 #[test]
-fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
+fn a_baseline_replaces_old_migration_files_and_never_becomes_a_version() {
     let mut world = upgraded();
     assert_refused(push(&mut world, push_of("z d e f g")), "push with --squash");
     assert_refused(push(&mut world, squash("z", "a b", "d e f g")), "c, is missing");
@@ -155,7 +155,7 @@ fn a_baseline_lets_old_files_leave_the_folder_and_never_becomes_a_version() {
 }
 
 #[test]
-fn a_dump_may_be_renamed_and_take_a_tools_layout() {
+fn a_channel_that_began_as_a_dump_may_switch_to_flyway_file_names() {
     let mut world = upgraded();
     let dump = Push { layout: "pg_dump".into(), ..push_of("s") };
     push_to(&mut world, "old", dump);
@@ -181,7 +181,8 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     }
     assert_refused(change(&mut world, 1, "none"), "no schema channel none");
 
-    // The repair that the refusal suggests works, and the new channel accepts every text that the tenant may have run.
+    // The refusal for channel `other` suggests repairing b. After that repair, the tenant can switch. Its new channel
+    // accepts both texts of b, because the tenant may have run either.
     push(&mut world, repair("a b2 c d e f g", "b")).unwrap();
     change(&mut world, 1, "other").unwrap();
     assert!(channel(&world, "other").former_checksums["b"].contains("b"));
@@ -197,7 +198,7 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
 }
 
 #[test]
-fn versions_beyond_a_gap_are_kept_and_never_rolled_back() {
+fn versions_applied_after_a_missing_version_are_kept_and_never_rolled_back() {
     let mut world = upgraded();
     push_to(&mut world, "late", push_of("a b c d x e f y"));
     change(&mut world, 1, "late").unwrap();

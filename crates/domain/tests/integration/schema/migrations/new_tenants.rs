@@ -1,4 +1,4 @@
-//! Which version new tenants get: trials, and versions that are held back.
+//! Tests which schema version new tenants get. Also provides sample commands, such as trial pushes and trial imports.
 
 use reeve_domain::Command;
 use reeve_domain::ids::RolloutId;
@@ -36,7 +36,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn a_version_whose_rollout_failed_is_held_back_until_a_rollout_to_most_tenants_finishes() {
+fn new_tenants_do_not_get_a_failed_version_until_it_is_rolled_out_to_most_tenants() {
     let (mut world, ehr) = (cluster(), name("ehr"));
     start(&mut world, one_wave());
     assert_eq!(for_new_tenants(&world.state, &ehr), 7);

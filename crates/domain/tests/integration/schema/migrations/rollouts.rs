@@ -1,4 +1,4 @@
-//! How a rollout divides its tenants, what it waits for, and when it pauses.
+//! Tests how a rollout divides its tenants into waves, what it waits for, and when it pauses.
 
 use reeve_domain::ids::RolloutId;
 use reeve_domain::monitoring::alert::Kind;
@@ -43,12 +43,13 @@ fn rules_divide_the_tenants_into_waves() {
 }
 
 #[test]
-fn the_limit_per_instance_holds_even_against_a_stale_plan() {
+fn a_stale_plan_cannot_exceed_the_limit_per_instance() {
     let mut world = cluster();
     start(&mut world, Start { per_instance: 2, ..one_wave() });
     assert_eq!(round(&mut world), [1, 2, 4, 5].map(tenant));
     assert_eq!(decide(&world, &AGENTS), Decision::Wait(Reason::Migrations));
-    // A deposed leader may still propose a tenant that is already migrating, or one beyond the limit.
+    // A deposed leader may still propose migrations. Tenant 1 is already migrating, and tenant 3 would exceed the
+    // limit.
     for number in [1, 3] {
         let (tenant, operation) = (tenant(number), OperationId::from_random(99));
         advance(&mut world, Move::Migrate { tenant, operation });
@@ -61,7 +62,7 @@ fn the_limit_per_instance_holds_even_against_a_stale_plan() {
 }
 
 #[test]
-fn the_next_wave_waits_for_the_soak_time_and_for_a_silent_agent() {
+fn a_wave_waits_for_the_soak_time_and_for_an_unreachable_agent() {
     let mut world = cluster();
     let order = Start { canary: Canary::Tenants(vec![tenant(5)]), soak_ms: 60_000, ..one_wave() };
     start(&mut world, order);
@@ -73,7 +74,7 @@ fn the_next_wave_waits_for_the_soak_time_and_for_a_silent_agent() {
     assert_eq!(decide(&world, &AGENTS), Decision::Wait(Reason::Soak { left_ms: 60_000 }));
 
     world.now += 3_600_000;
-    assert!(!is_alerting(&world, Kind::RolloutStuck), "the soak time does not count");
+    assert!(!is_alerting(&world, Kind::RolloutStuck), "the soak time does not count as being stuck");
     world.now += 60_000;
     assert!(is_alerting(&world, Kind::RolloutStuck));
     assert_eq!(round(&mut world).len(), 5);
@@ -152,7 +153,7 @@ fn a_rollout_with_nothing_to_do_ends_at_once_and_opens_no_operation() {
 }
 
 #[test]
-fn a_rollout_that_cannot_work_is_refused_and_leaves_nothing() {
+fn a_rollout_that_cannot_work_is_refused_and_not_stored() {
     let mut world = cluster();
     let unknown_region = vec![WaveRule::Region(name("us"))];
     let cases = [

@@ -217,6 +217,7 @@ fn the_audit_log_passes_once_it_is_stored_signed_and_locked() {
         Actor::Pilot,
         Command::ReportAlerts(alert::ReportAlerts {
             raised: vec![alert::RaisedAlert {
+                tenant: None,
                 tenants: Vec::new(),
                 kind: alert::Kind::AuditLogGap,
                 subject: "vn-1".into(),

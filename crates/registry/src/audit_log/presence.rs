@@ -199,6 +199,7 @@ pub(crate) fn recent_loss(state: &State, now: Stamp) -> Option<String> {
 pub(crate) fn alerts(evaluation: &mut AlertEvaluation, state: &State, now: Stamp) {
     if let Some(detail) = recent_loss(state, now) {
         let alert = RaisedAlert {
+            tenant: None,
             tenants: Vec::new(),
             kind: Kind::AuditLogGap,
             subject: CHECKPOINTS.to_owned(),

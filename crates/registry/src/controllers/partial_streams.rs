@@ -14,6 +14,7 @@ pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &
         if view.status(observations, now).is_partial() {
             let (stream, tenant) = (&view.stream.id, &view.tenant.id);
             let alert = RaisedAlert {
+                tenant: Some(tenant.clone()),
                 tenants: Vec::new(),
                 kind: Kind::StreamDown,
                 subject: view.group.name.to_string(),

@@ -25,6 +25,7 @@ fn with(alerts: usize) -> State {
 
 fn raised(serial: usize) -> RaisedAlert {
     RaisedAlert {
+        tenant: None,
         tenants: Vec::new(),
         kind: Kind::TenantsNotReady,
         subject: format!("vn-{serial}"),

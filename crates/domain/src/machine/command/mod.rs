@@ -16,7 +16,9 @@ use crate::access::role::Role;
 use crate::backup;
 use crate::cluster::bootstrap;
 use crate::cluster::bootstrap::BootstrapCluster;
-use crate::cluster::version::{self, FIRST, OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RaiseVersion};
+use crate::cluster::version::{
+    self, FIRST, OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RaiseVersion,
+};
 use crate::group::replication::{self, Transition};
 use crate::group::{self, Region, ReportMember, config};
 use crate::ids::{AlertId, NodeId, OperationId, RolloutId, Stamp, TenantId, TokenId};
@@ -502,7 +504,9 @@ impl Command {
 
             Command::ReportAlerts(order) => {
                 let since = order.raised.iter().map(|alert| if alert.tenants.is_empty() { alert.kind.since() } else { RELEASE_0_3 }).max().unwrap_or(OLDEST);
-                Description::new(since, "alert.report", Requirement::Pilot, Effect::Plain).detail(move || order.summary())
+                Description::new(since, "alert.report", Requirement::Pilot, Effect::Plain)
+                    .since_if(RELEASE_0_4, order.raised.iter().any(|alert| alert.tenant.is_some()))
+                    .detail(move || order.summary())
             }
             Command::NoteTold(order) =>
                 Description::new(OLDEST, "alert.tell", Requirement::Pilot, Effect::Plain)

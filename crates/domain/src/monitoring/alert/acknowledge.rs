@@ -77,6 +77,7 @@ pub fn test(state: &mut State, at: Stamp, order: TestAlert) -> Result<(Change, A
         state,
         at,
         RaisedAlert {
+            tenant: None,
             tenants: Vec::new(),
             kind: Kind::Test,
             subject: TEST_SUBJECT.to_owned(),

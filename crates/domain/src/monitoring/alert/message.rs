@@ -138,16 +138,26 @@ impl Alert {
         }
     }
 
-    /// Looks up the alert's tenants and group.
-    pub fn names(&self, state: &State) -> Names {
-        let tenant = match self.kind {
+    /// The tenant of its first occurrence.
+    pub fn first_tenant(&self, state: &State) -> Option<TenantId> {
+        self.tenant.clone().or_else(|| self.tenant_before_0_4(state))
+    }
+
+    /// An alert that was stored before cluster version 12 names its first tenant only in its detail.
+    fn tenant_before_0_4(&self, state: &State) -> Option<TenantId> {
+        match self.kind {
             Kind::IsolationFindingCritical | Kind::IsolationFindingWarning => {
                 let first_word = self.first_item().split(' ').next();
                 let id = first_word.and_then(|word| FindingId::parse(word).ok());
                 id.and_then(|id| state.findings.get(&id)?.tenant.clone())
             }
             _ => self.item().tenant,
-        };
+        }
+    }
+
+    /// Looks up its tenant and its group.
+    pub fn names(&self, state: &State) -> Names {
+        let tenant = self.first_tenant(state);
         let subject = Name::parse(&self.subject).ok();
         let group = match self.subject_type() {
             Subject::Group => subject.and_then(|name| state.groups.get(&name)),
@@ -302,11 +312,6 @@ impl Alert {
             _ => Item::parse(self.first_item()),
         }
     }
-}
-
-/// The tenant that one item of a detail is about.
-pub(crate) fn tenant_of(item: &str) -> Option<TenantId> {
-    Item::parse(item).tenant
 }
 
 /// The parts of the first item of a detail.

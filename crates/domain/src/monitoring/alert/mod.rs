@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 pub use acknowledge::{Acknowledge, AlertAcknowledgement, NOTE_BYTES_MAX, TestAlert, acknowledge, test};
 pub use kind::Kind;
-pub(crate) use message::{FIRST, tenant_of};
+pub(crate) use message::FIRST;
 pub use message::{NamedTenant, Names, STORED_CHECKPOINTS, Subject};
-pub(crate) use report::clip;
 pub use report::{MarkDelivered, RaisedAlert, ReportAlerts, mark_delivered, report, undelivered};
+pub(crate) use report::{Occurrence, clip};
 
 use crate::digest;
 use crate::ids::{AlertId, Revision, Stamp, TenantId};
@@ -46,6 +46,9 @@ pub struct Alert {
     /// See [`RaisedAlert::tenants`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
+    /// See [`RaisedAlert::tenant`]. Read it with [`Alert::first_tenant`], which also handles older alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<TenantId>,
 }
 
 /// The most alerts that may be open at once. The leader reports the most severe first.

@@ -22,6 +22,23 @@ pub struct RaisedAlert {
     /// [`TENANTS_MAX`] occurrences. The list is empty before cluster version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
+    /// The tenant of the occurrence that `detail` describes. It is `None` if that occurrence concerns no tenant, and
+    /// before cluster version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<TenantId>,
+}
+
+/// One of the problems that an alert covers.
+pub(crate) struct Occurrence {
+    /// `None` if it concerns no single tenant.
+    pub tenant: Option<TenantId>,
+    pub detail: String,
+}
+
+impl Occurrence {
+    pub(crate) fn of(tenant: &TenantId, detail: String) -> Occurrence {
+        Occurrence { tenant: Some(tenant.clone()), detail }
+    }
 }
 
 impl RaisedAlert {
@@ -33,7 +50,7 @@ impl RaisedAlert {
     /// Counts one more occurrence, which concerns this tenant.
     pub fn add(&mut self, tenant: &TenantId) {
         if self.count == 1 {
-            self.tenants.extend(super::tenant_of(&self.detail));
+            self.tenants.extend(self.tenant.clone());
         }
         if self.count > 0 && self.tenants.len() < TENANTS_MAX {
             self.tenants.push(tenant.clone());
@@ -105,7 +122,8 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
     let alert = match before {
         Some(open)
             if open.is_open()
-                && (&open.detail, open.count, &open.tenants) == (&detail, raised.count, &raised.tenants) =>
+                && (&open.detail, open.count, &open.tenants) == (&detail, raised.count, &raised.tenants)
+                && open.tenant == raised.tenant =>
         {
             return false;
         }
@@ -117,6 +135,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
                 detail,
                 count: raised.count,
                 tenants: raised.tenants,
+                tenant: raised.tenant,
                 modified,
                 turned: if is_worse { modified } else { open.turned },
                 acknowledged: open.acknowledged.clone().filter(|_| !is_worse),
@@ -130,6 +149,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
             detail,
             count: raised.count,
             tenants: raised.tenants,
+            tenant: raised.tenant,
             raised: at,
             resolved: None,
             acknowledged: None,

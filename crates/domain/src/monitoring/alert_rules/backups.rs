@@ -11,7 +11,7 @@ use crate::cluster::version;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
-use crate::monitoring::alert::Kind;
+use crate::monitoring::alert::{Kind, Occurrence};
 use crate::monitoring::health::Grade;
 use crate::tenant::Tenant;
 use crate::values::Name;
@@ -21,13 +21,13 @@ use crate::values::Name;
 const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 
 /// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.
-pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<String>)> {
-    let mut found: BTreeMap<(Kind, &Name), Vec<String>> = BTreeMap::new();
+pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<Occurrence>)> {
+    let mut found: BTreeMap<(Kind, &Name), Vec<Occurrence>> = BTreeMap::new();
     let regions = state.groups.values().map(|group| &group.region);
     for region in regions.filter(|_| state.cluster.version >= version::RELEASE_0_1) {
         if store::current(state, region).is_none() {
             let detail = format!("add one with `reeve backup store add URL --region {region}`");
-            found.insert((Kind::BackupStoreMissing, region), vec![detail]);
+            found.insert((Kind::BackupStoreMissing, region), vec![Occurrence { tenant: None, detail }]);
         }
     }
     let tenants = state.tenants.values().take_while(|_| !state.backup_stores.is_empty());
@@ -35,7 +35,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
         let catalog = state.backups.get(&tenant.id);
         let mut add = |kind, why: &str| {
             let details = found.entry((kind, &tenant.placement.group)).or_default();
-            details.push(format!("{}: {why}", tenant.id));
+            details.push(Occurrence::of(&tenant.id, format!("{}: {why}", tenant.id)));
         };
         if schedule::is_overdue(state, tenant, now) {
             let failure = catalog.and_then(|catalog| catalog.backup_failure.as_ref());
@@ -49,7 +49,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
     }
     for (group, tenant, failure) in failed_restores(state, now) {
         let details = found.entry((Kind::RestoreFailed, group)).or_default();
-        details.push(format!("{tenant}: {}", failure.error));
+        details.push(Occurrence::of(tenant, format!("{tenant}: {}", failure.error)));
     }
     found.into_iter().map(|((kind, subject), details)| (kind, subject, details))
 }

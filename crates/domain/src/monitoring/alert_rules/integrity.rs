@@ -3,15 +3,15 @@
 use super::AlertEvaluation;
 use crate::group::external::features::{self, Feature};
 use crate::group::integrity::{CAPABILITY, Reports, is_hosted};
-use crate::ids::Stamp;
+use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
-use crate::monitoring::alert::Kind;
+use crate::monitoring::alert::{Kind, Occurrence};
 
 /// Adds the alerts about damage and overdue checks to an evaluation.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Reports, now: Stamp) {
     for (member, damaged) in &state.damage {
-        let details = damaged.iter().map(|(database, damage)| format!("{database}: {}", damage.detail));
-        evaluation.say_all(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
+        let details = damaged.iter().map(|(database, damage)| in_database(database, &damage.detail));
+        evaluation.say_each(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
     }
     let groups = state.groups.values();
     let checked = groups.filter(|group| !features::lacks(state, &group.name, Feature::IntegrityChecks));
@@ -24,14 +24,19 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
         };
         let overdue =
             report.iter().filter(|(database, check)| check.is_overdue && is_hosted(state, name, database));
-        let details: Vec<String> = overdue
+        let details: Vec<Occurrence> = overdue
             .map(|(database, check)| {
                 let why = check.error.as_deref().unwrap_or("its check has not finished");
-                format!("{database}: {why}")
+                in_database(database, why)
             })
             .collect();
         if !details.is_empty() {
-            evaluation.say_all(Kind::IntegrityCheckOverdue, name.as_str(), &details);
+            evaluation.say_each(Kind::IntegrityCheckOverdue, name.as_str(), &details);
         }
     }
+}
+
+/// `database` is a tenant's id, or the name that stands for the rest of the server.
+fn in_database(database: &str, what: &str) -> Occurrence {
+    Occurrence { tenant: TenantId::parse(database).ok(), detail: format!("{database}: {what}") }
 }

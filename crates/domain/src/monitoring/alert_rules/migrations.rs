@@ -4,23 +4,24 @@ use std::collections::BTreeMap;
 
 use crate::ids::Stamp;
 use crate::machine::state::State;
-use crate::monitoring::alert::Kind;
+use crate::monitoring::alert::{Kind, Occurrence};
 use crate::schema::migration::rollout::{self, Status};
 use crate::values::Name;
 
 /// A running rollout is stuck if no migration has started or finished for this long.
 const STUCK_MS: u64 = 3_600_000;
 
-/// The alerts that should be open, by kind and channel, with one line for each cause.
-pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec<String>> {
-    let mut alerts: BTreeMap<_, Vec<String>> = BTreeMap::new();
+/// The alerts that are due, by kind and channel, with one line for each cause.
+pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec<Occurrence>> {
+    let mut alerts: BTreeMap<_, Vec<Occurrence>> = BTreeMap::new();
     for rollout in rollout::all(state) {
         let why = match rollout.status {
             Status::Halted => rollout.detail.as_str(),
             Status::Running if now.millis_since(rollout.progressed) >= STUCK_MS => "no progress for an hour",
             _ => continue,
         };
-        alerts.insert((Kind::RolloutStuck, &rollout.channel), vec![format!("{}: {why}", rollout.id)]);
+        let stuck = Occurrence { tenant: None, detail: format!("{}: {why}", rollout.id) };
+        alerts.insert((Kind::RolloutStuck, &rollout.channel), vec![stuck]);
     }
     for (id, schema) in &state.migrations.tenants {
         let first = schema.drift.as_ref().and_then(|last| last.found.differences.first());
@@ -30,7 +31,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec
             let causes = alerts.entry((Kind::SchemaDrift, &tenant.schema.channel)).or_default();
             // A half-applied file is worse than drift, so it comes first.
             let position = if schema.half_applied.is_some() { 0 } else { causes.len() };
-            causes.insert(position, format!("{id}: {why}"));
+            causes.insert(position, Occurrence::of(id, format!("{id}: {why}")));
         }
     }
     alerts

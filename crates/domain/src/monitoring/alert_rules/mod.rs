@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::access::principal;
 use crate::audit;
 use crate::audit::store::verification;
-use crate::cluster::version::RELEASE_0_3;
+use crate::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use crate::group::liveness::AgentLiveness;
 use crate::group::replication::failover;
 use crate::group::{Group, Member, MemberStatus};
@@ -20,7 +20,7 @@ use crate::ids::{AlertId, Stamp, TenantId};
 use crate::machine::operation::Status as End;
 use crate::machine::state::State;
 use crate::machine::stored_text;
-use crate::monitoring::alert::{self, Alert, Kind, OPEN_MAX, RaisedAlert, ReportAlerts};
+use crate::monitoring::alert::{self, Alert, Kind, OPEN_MAX, Occurrence, RaisedAlert, ReportAlerts};
 use crate::monitoring::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, XID_BAD, XID_WARNING};
 use crate::relocation::online::supervise;
 use crate::tenant::counts::TenantCounts;
@@ -129,13 +129,13 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     transaction_ids(&mut evaluation, state, seen, now);
     stuck(&mut evaluation, state);
     for (group, details) in supervise::stalled(state, seen.liveness, now) {
-        evaluation.say_all(Kind::MoveStalled, group.as_str(), &details);
+        evaluation.say_each(Kind::MoveStalled, group.as_str(), &details);
     }
     for ((kind, channel), details) in migrations::evaluate(state, now) {
-        evaluation.say_all(kind, channel.as_str(), &details);
+        evaluation.say_each(kind, channel.as_str(), &details);
     }
     for (kind, subject, details) in backups::evaluate(state, now) {
-        evaluation.say_all(kind, subject.as_str(), &details);
+        evaluation.say_each(kind, subject.as_str(), &details);
     }
     for (kind, group, detail) in backups::of_wal_archives(state, now) {
         evaluation.say(kind, group.as_str(), detail);
@@ -164,32 +164,27 @@ impl AlertEvaluation {
         self.say_all(kind, subject, &[detail]);
     }
 
-    /// Raises one alert for all of `details`. Only the first detail is kept, so the caller puts the most severe detail
-    /// first.
+    /// Like [`Self::say_each`], for problems that concern no single tenant.
     pub(crate) fn say_all(&mut self, kind: Kind, subject: &str, details: &[String]) {
-        let tenants = details.iter().filter_map(|detail| alert::tenant_of(detail));
-        self.say_of_tenants(kind, subject, details, tenants);
+        let all = details.iter().map(|detail| Occurrence { tenant: None, detail: detail.clone() });
+        self.say_each(kind, subject, &all.collect::<Vec<_>>());
     }
 
-    fn say_of_tenants(
-        &mut self,
-        kind: Kind,
-        subject: &str,
-        details: &[String],
-        tenants: impl Iterator<Item = TenantId>,
-    ) {
-        let first = details.first().map_or("", String::as_str);
+    /// Raises one alert for all occurrences. The caller puts the most severe first, since only its detail is kept.
+    pub(crate) fn say_each(&mut self, kind: Kind, subject: &str, all: &[Occurrence]) {
+        let first = all.first().map_or("", |first| first.detail.as_str());
         let raised = RaisedAlert {
             kind,
             subject: subject.to_owned(),
-            count: details.len() as u32,
-            tenants: match details.len() {
+            count: all.len() as u32,
+            tenant: all.first().and_then(|first| first.tenant.clone()),
+            tenants: match all.len() {
                 1 => Vec::new(),
-                _ => tenants.take(alert::TENANTS_MAX).collect(),
+                _ => all.iter().filter_map(|one| one.tenant.clone()).take(alert::TENANTS_MAX).collect(),
             },
-            detail: match details.len() {
+            detail: match all.len() {
                 1 => first.to_owned(),
-                all => format!("{all}{}{first}", alert::FIRST),
+                count => format!("{count}{}{first}", alert::FIRST),
             },
         };
         self.wrong.insert(raised.id(), raised);
@@ -322,21 +317,19 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
 }
 
 fn findings(evaluation: &mut AlertEvaluation, state: &State) {
-    type DetailsAndTenants = (Vec<String>, Vec<TenantId>);
-    let mut open: BTreeMap<(&Name, Severity), DetailsAndTenants> = BTreeMap::new();
+    let mut open: BTreeMap<(&Name, Severity), Vec<Occurrence>> = BTreeMap::new();
     for finding in state.findings.values().filter(|finding| finding.is_open()) {
         let detail =
             format!("{} {} {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
-        let (details, tenants) = open.entry((&finding.agent, finding.rule.severity())).or_default();
-        details.push(detail);
-        tenants.extend(finding.tenant.clone());
+        let all = open.entry((&finding.agent, finding.rule.severity())).or_default();
+        all.push(Occurrence { tenant: finding.tenant.clone(), detail });
     }
-    for ((agent, severity), (details, tenants)) in open {
+    for ((agent, severity), all) in open {
         let kind = match severity {
             Severity::Critical => Kind::IsolationFindingCritical,
             Severity::Warning => Kind::IsolationFindingWarning,
         };
-        evaluation.say_of_tenants(kind, agent.as_str(), &details, tenants.into_iter());
+        evaluation.say_each(kind, agent.as_str(), &all);
     }
 }
 
@@ -346,19 +339,19 @@ fn not_ready(
     explained: &BTreeSet<&Name>,
     now: Stamp,
 ) {
-    let mut away: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    let mut away: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
     for tenant in census.unready() {
         let is_long = |unready: &&Unready| now.millis_since(unready.since) >= NOT_READY_MS;
         if let Some(unready) = tenant.unready.as_deref().filter(is_long) {
             let detail = format!("{} {}", tenant.id, unready.cause.as_str());
-            away.entry(&tenant.placement.group).or_default().push(detail);
+            away.entry(&tenant.placement.group).or_default().push(Occurrence::of(&tenant.id, detail));
         }
     }
     for group in explained {
         evaluation.cannot_tell(Kind::TenantsNotReady, group.as_str());
     }
     for (group, detail) in away.into_iter().filter(|(group, _)| !explained.contains(group)) {
-        evaluation.say_all(Kind::TenantsNotReady, group.as_str(), &detail);
+        evaluation.say_each(Kind::TenantsNotReady, group.as_str(), &detail);
     }
 }
 
@@ -387,27 +380,27 @@ fn transaction_ids(evaluation: &mut AlertEvaluation, state: &State, seen: AlertI
             continue;
         };
         let millions = age / XID_STEP * XID_STEP / 1_000_000;
-        let detail = format!("{tenant}: over {millions} million transactions old");
+        let found = [Occurrence::of(tenant, format!("{tenant}: over {millions} million transactions old"))];
         if age >= XID_BAD {
-            evaluation.say(ending, name, detail);
+            evaluation.say_each(ending, name, &found);
             evaluation.cannot_tell(aging, name);
         } else {
-            evaluation.say(aging, name, detail);
+            evaluation.say_each(aging, name, &found);
         }
     }
 }
 
 fn stuck(evaluation: &mut AlertEvaluation, state: &State) {
-    let mut stuck: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    let mut stuck: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
     for operation in state.begun_operations().filter(|operation| operation.status == End::Stuck) {
         let Some(tenant) = state.tenants.get(&operation.tenant) else {
             continue;
         };
         let detail = format!("{} of {}", operation.id, operation.tenant);
-        stuck.entry(&tenant.placement.group).or_default().push(detail);
+        stuck.entry(&tenant.placement.group).or_default().push(Occurrence::of(&tenant.id, detail));
     }
     for (group, detail) in stuck {
-        evaluation.say_all(Kind::OperationStuck, group.as_str(), &detail);
+        evaluation.say_each(Kind::OperationStuck, group.as_str(), &detail);
     }
 }
 
@@ -420,12 +413,15 @@ fn overdue(
 ) {
     // Allow 10% more than the schedule, so that a rotation in progress is not reported as late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
-    let mut overdue: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    let mut overdue: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
     for tenant in rotation_schedule::overdue(state, census, now, late) {
-        overdue.entry(&tenant.placement.group).or_default().push(tenant.id.to_string());
+        overdue
+            .entry(&tenant.placement.group)
+            .or_default()
+            .push(Occurrence::of(&tenant.id, tenant.id.to_string()));
     }
     for (group, details) in overdue {
-        evaluation.say_all(Kind::CredentialOverdue, group.as_str(), &details);
+        evaluation.say_each(Kind::CredentialOverdue, group.as_str(), &details);
     }
 }
 
@@ -439,6 +435,7 @@ pub fn delta(
     memory.wrong_since.retain(|id, _| evaluation.wrong.contains_key(id));
     let open = |id: &AlertId| state.alerts.get(id).filter(|alert| alert.is_open());
     let lists_tenants = state.cluster.version >= RELEASE_0_3;
+    let stores_first_tenant = state.cluster.version >= RELEASE_0_4;
     let mut raised: Vec<(&AlertId, &RaisedAlert)> = Vec::new();
     for (id, wrong) in &evaluation.wrong {
         let since = *memory.wrong_since.entry(id.clone()).or_insert(now);
@@ -462,7 +459,8 @@ pub fn delta(
         let is_news = match open(id) {
             None => now.millis_since(since) >= delay,
             Some(known) => {
-                let has_other_tenants = lists_tenants && known.tenants != wrong.tenants;
+                let has_other_tenants = (lists_tenants && known.tenants != wrong.tenants)
+                    || (stores_first_tenant && known.tenant != wrong.tenant);
                 (known.detail != alert::clip(&wrong.detail) || has_other_tenants)
                     && memory.may_retell(id, now)
             }
@@ -506,6 +504,9 @@ pub fn delta(
         ReportAlerts { raised: raised.into_iter().map(|(_, raised)| raised.clone()).collect(), resolved };
     if !lists_tenants {
         order.raised.iter_mut().for_each(|raised| raised.tenants.clear());
+    }
+    if !stores_first_tenant {
+        order.raised.iter_mut().for_each(|raised| raised.tenant = None);
     }
     (!order.raised.is_empty() || !order.resolved.is_empty()).then_some(order)
 }

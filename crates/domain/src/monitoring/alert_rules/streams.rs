@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::AlertEvaluation;
 use crate::ids::Stamp;
 use crate::machine::state::State;
-use crate::monitoring::alert::Kind;
+use crate::monitoring::alert::{Kind, Occurrence};
 use crate::stream::cdc::report::Observations;
 use crate::stream::cdc::status::views;
 use crate::values::Name;
@@ -15,14 +15,14 @@ const LAG_BYTES: u64 = 512 << 20;
 
 /// Adds the alerts about streams to an evaluation. A group gets at most one alert of each kind.
 pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
-    let mut details: BTreeMap<(Kind, &Name), Vec<(bool, String)>> = BTreeMap::new();
+    let mut details: BTreeMap<(Kind, &Name), Vec<(bool, Occurrence)>> = BTreeMap::new();
     for view in views(state, None) {
         let (status, group) = (view.status(observations, now), &view.group.name);
         let mut add = |kind: Kind, what: &str| {
             let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
             let all = details.entry((kind, group)).or_default();
             // A stream that only waits is the least severe.
-            all.push((status.is_waiting(), detail));
+            all.push((status.is_waiting(), Occurrence::of(&view.tenant.id, detail)));
         };
         if view.is_down(&status) {
             // Do not name the blocker. It changes often, and each new detail is written to the Raft log.
@@ -45,7 +45,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
     }
     for ((kind, group), mut details) in details {
         details.sort_by_key(|(is_waiting, _)| *is_waiting);
-        let details: Vec<String> = details.into_iter().map(|(_, detail)| detail).collect();
-        evaluation.say_all(kind, group.as_str(), &details);
+        let details: Vec<Occurrence> = details.into_iter().map(|(_, detail)| detail).collect();
+        evaluation.say_each(kind, group.as_str(), &details);
     }
 }

@@ -11,7 +11,7 @@ use crate::group::usage::disk::{Disk, Level, Purpose};
 use crate::group::usage::{CAPABILITY, Load, Report, Reports, is_near_limit};
 use crate::ids::Stamp;
 use crate::machine::state::State;
-use crate::monitoring::alert::Kind;
+use crate::monitoring::alert::{Kind, Occurrence};
 use crate::monitoring::alert_rules::AlertEvaluation;
 use crate::tenant::{Tenant, limits};
 use crate::values::Name;
@@ -75,7 +75,8 @@ fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, memb
     let (mut crowded, mut long) = (Vec::new(), Vec::new());
     if report.is_short_of_connections() {
         let limit = report.connection_limit;
-        crowded.push(format!("the server uses 90 % or more of {limit} connections"));
+        let detail = format!("the server uses 90 % or more of {limit} connections");
+        crowded.push(Occurrence { tenant: None, detail });
     }
     let mut all: Vec<_> = hosted(state, group, report).collect();
     // Tenants that have no connection left come first.
@@ -83,13 +84,13 @@ fn sessions(evaluation: &mut AlertEvaluation, state: &State, group: &Group, memb
     for (tenant, load) in &all {
         let (id, limit) = (&tenant.id, tenant.connections_max);
         if is_near_limit(load.connections, limit) {
-            crowded.push(format!("{id} uses 90 % or more of {limit} connections"));
+            crowded.push(Occurrence::of(id, format!("{id} uses 90 % or more of {limit} connections")));
         }
     }
     all.retain(|(_, load)| load.oldest_transaction_s >= LONG_TRANSACTION_S);
     all.sort_by_key(|(_, load)| Reverse(load.oldest_transaction_s));
     for (Tenant { id, .. }, _) in all {
-        long.push(format!("{id} has a transaction that is over 30 minutes old"));
+        long.push(Occurrence::of(id, format!("{id} has a transaction that is over 30 minutes old")));
     }
     raise(evaluation, Kind::ConnectionsNearLimit, member, &crowded);
     raise(evaluation, Kind::LongTransaction, member, &long);
@@ -109,10 +110,10 @@ fn quotas(evaluation: &mut AlertEvaluation, state: &State, group: &Group, report
         match load.size_bytes {
             None => unknown(evaluation, kinds, subject),
             Some(size) if quota.is_reached(size) => {
-                reached.push(format!("{id} has reached its quota of {quota}"))
+                reached.push(Occurrence::of(id, format!("{id} has reached its quota of {quota}")))
             }
             Some(size) if quota.is_near(size) => {
-                near.push(format!("{id} uses 80 % or more of its quota of {quota}"))
+                near.push(Occurrence::of(id, format!("{id} uses 80 % or more of its quota of {quota}")))
             }
             Some(_) => {}
         }
@@ -133,9 +134,9 @@ fn hosted<'a>(
         .filter(move |(tenant, _): &(&Tenant, &Load)| tenant.placement.group == group.name)
 }
 
-fn raise(evaluation: &mut AlertEvaluation, kind: Kind, subject: &str, details: &[String]) {
+fn raise(evaluation: &mut AlertEvaluation, kind: Kind, subject: &str, details: &[Occurrence]) {
     if !details.is_empty() {
-        evaluation.say_all(kind, subject, details);
+        evaluation.say_each(kind, subject, details);
     }
 }
 

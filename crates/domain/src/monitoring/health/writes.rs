@@ -65,7 +65,7 @@ fn has_frozen(operation: &Operation) -> bool {
 pub(crate) fn wraparound(state: &State, tenant: &Tenant) -> Option<String> {
     let group = &tenant.placement.group;
     let alert = open_alert(state, Kind::TransactionIdsEnding, group)?;
-    (alert::tenant_of(&alert.detail).as_ref() != Some(&tenant.id))
+    (alert.first_tenant(state).as_ref() != Some(&tenant.id))
         .then(|| format!("group {group} will soon refuse writes to prevent transaction ID wraparound"))
 }
 

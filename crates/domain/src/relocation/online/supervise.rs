@@ -7,6 +7,7 @@ use crate::group::liveness::AgentLiveness;
 use crate::ids::Stamp;
 use crate::machine::operation::{Goal, Operation};
 use crate::machine::state::State;
+use crate::monitoring::alert::Occurrence;
 use crate::values::Name;
 
 /// During a hold, clients delay new transactions. A hold ends when its agent has not renewed it for this long.
@@ -79,8 +80,8 @@ pub(crate) fn stalled<'a>(
     state: &'a State,
     liveness: &AgentLiveness,
     now: Stamp,
-) -> BTreeMap<&'a Name, Vec<String>> {
-    let mut found: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+) -> BTreeMap<&'a Name, Vec<Occurrence>> {
+    let mut found: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
     for operation in state.begun_operations() {
         let Some((from, _)) = super::groups(operation).filter(|_| super::is_following(operation)) else {
             continue;
@@ -97,7 +98,7 @@ pub(crate) fn stalled<'a>(
             Some(_) => continue,
         };
         let detail = format!("{} of {} {what}", operation.id, operation.tenant);
-        found.entry(from).or_default().push(detail);
+        found.entry(from).or_default().push(Occurrence::of(&operation.tenant, detail));
     }
     found
 }

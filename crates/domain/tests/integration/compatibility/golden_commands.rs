@@ -206,6 +206,7 @@ fn commands() -> Vec<Command> {
         Command::BeginOperation(StartOperation { operation: OperationId::from_random(5) }),
         Command::ReportAlerts(ReportAlerts {
             raised: vec![RaisedAlert {
+                tenant: None,
                 tenants: Vec::new(),
                 kind: Kind::TenantsNotReady,
                 subject: "vn-1".into(),
@@ -448,6 +449,13 @@ fn grown() -> Vec<(&'static str, Command)> {
         Command::ReportAlerts(mut order) => {
             order.raised[0].tenants = [1, 2].map(reeve_domain::TenantId::from_random).to_vec();
             Some(("ReportAlerts.tenants", Command::ReportAlerts(order)))
+        }
+        _ => None,
+    }));
+    grown.extend(commands().into_iter().find_map(|command| match command {
+        Command::ReportAlerts(mut order) => {
+            order.raised[0].tenant = Some(reeve_domain::TenantId::from_random(1));
+            Some(("ReportAlerts.tenant", Command::ReportAlerts(order)))
         }
         _ => None,
     }));

@@ -140,6 +140,7 @@ fn busy() -> State {
         turned: vec![turned],
     }));
     let raised = RaisedAlert {
+        tenant: None,
         tenants: Vec::new(),
         kind: Kind::PostgresDown,
         subject: "vn-1".into(),

@@ -324,6 +324,7 @@ fn walls(world: &mut TestCluster) {
 
 fn alerts(world: &mut TestCluster) {
     let raised = RaisedAlert {
+        tenant: None,
         tenants: Vec::new(),
         kind: Kind::PostgresDown,
         subject: "vn-1".into(),

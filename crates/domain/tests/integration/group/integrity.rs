@@ -224,6 +224,7 @@ fn a_damaged_tenants_backups_and_replaced_databases_are_kept() {
 fn damage_reports_and_alerts_need_the_cluster_version_of_release_0_3() {
     let alert = |kind| {
         let raised = RaisedAlert {
+            tenant: None,
             tenants: Vec::new(),
             kind,
             subject: "vn-1".to_owned(),

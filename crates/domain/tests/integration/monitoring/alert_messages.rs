@@ -14,6 +14,7 @@ fn alert(kind: Kind, subject: &str, count: u32, detail: &str) -> Alert {
         subject: subject.to_owned(),
         detail: detail.replace("{t}", TenantId::from_random(1).as_str()),
         count,
+        tenant: None,
         tenants: Vec::new(),
         raised: Stamp(0),
         resolved: None,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::audit::decode;
+use reeve_domain::cluster::version::{RELEASE_0_3, RELEASE_0_4};
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::ids::AlertId;
 use reeve_domain::machine::operation::{Outcome, Status as End};
@@ -104,7 +105,35 @@ fn acknowledge(world: &mut TestCluster, alert: &AlertId, note: &str, undo: bool)
 }
 
 fn raised(serial: usize, kind: Kind) -> RaisedAlert {
-    RaisedAlert { tenants: Vec::new(), kind, subject: format!("g-{serial}"), count: 1, detail: String::new() }
+    RaisedAlert {
+        tenant: None,
+        tenants: Vec::new(),
+        kind,
+        subject: format!("g-{serial}"),
+        count: 1,
+        detail: String::new(),
+    }
+}
+
+#[test]
+fn an_open_alert_gets_its_tenant_as_a_field_once_the_cluster_version_allows_it() {
+    let mut world = TestCluster::hospital();
+    let mut leader = Leader::new();
+    let tenant = Some(TenantId::from_random(1));
+    leader.hears(&world);
+    report_readiness(&mut world, 1, Some(Cause::Full));
+    world.state.cluster.version = RELEASE_0_3;
+    leader.after(&mut world, 61_000).expect("the cause has lasted a minute");
+    let old = the(&world, Kind::TenantsNotReady, "vn-1");
+    assert_eq!((&old.tenant, &old.first_tenant(&world.state)), (&None, &tenant));
+    assert_eq!(leader.after(&mut world, 61_000), None, "release 0.3 cannot store the field");
+
+    world.state.cluster.version = RELEASE_0_4;
+    leader.after(&mut world, 1_000).expect("the field is added");
+    let mut new = the(&world, Kind::TenantsNotReady, "vn-1");
+    assert_eq!(new.turned, old.turned, "the webhook is not called again");
+    new.detail = format!("{} is named first", TenantId::from_random(2));
+    assert_eq!(new.names(&world.state).tenant, tenant);
 }
 
 #[test]

@@ -372,8 +372,14 @@ fn a_server_wide_problem_gives_each_tenant_a_bad_grade() {
         (Kind::TransactionIdsEnding, format!("{}: over 1500 million", tenant(2)), "upkeep"),
     ] {
         let mut world = TestCluster::hospital();
-        let raised =
-            vec![RaisedAlert { kind, subject: "vn-1".to_owned(), count: 1, detail, tenants: Vec::new() }];
+        let raised = vec![RaisedAlert {
+            kind,
+            subject: "vn-1".to_owned(),
+            count: 1,
+            detail,
+            tenant: None,
+            tenants: Vec::new(),
+        }];
         let order = ReportAlerts { raised, resolved: Vec::new() };
         reeve_domain::monitoring::alert::report(&mut world.state, Stamp(world.now), order).unwrap();
         let found = bad(&world, &liveness(&world), Some(&stats(&world)), NO_TERMS);

@@ -94,6 +94,7 @@ async fn an_alert_about_several_tenants_is_listed_only_for_tenants_it_may_affect
             subject: "vn-1".into(),
             detail: format!("{count}, the first: {other} has reached its quota"),
             count,
+            tenant: None,
             tenants: vec![other.clone(), second.clone()],
         }];
         let resolved = Vec::new();
@@ -115,6 +116,7 @@ async fn an_alert_shows_no_hidden_tenant() {
     let bob = fleet.person(v1::Role::Operator, "bob").await;
     let detail = format!("{} full", fleet.id_of("prod"));
     let raised = RaisedAlert {
+        tenant: None,
         tenants: Vec::new(),
         kind: Kind::TenantsNotReady,
         subject: "vn-1".into(),

@@ -6,7 +6,7 @@
 //! The wait does not cover cascading standbys, because the primary cannot see them. This module also ends no sessions
 //! on standbys. If a standby is a member of the group, its own agent terminates the sessions there.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reeve_database::Error;
@@ -65,11 +65,11 @@ pub(super) async fn wait_for_replay(
     // Use the flushed WAL position. It covers every finished commit, and a standby receives only flushed WAL.
     let committed: String =
         sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text").fetch_one(host.server()).await?;
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeMap::new();
     let mut has_unmanaged = false;
     loop {
         let all = streaming(host, &committed).await?;
-        seen.extend(all.iter().map(|standby| standby.label.clone()));
+        seen.extend(all.iter().map(|standby| (standby.label.clone(), standby.name.clone())));
         has_unmanaged |= all.iter().any(|standby| !standby.is_member);
         let now = Instant::now();
         let behind = |standby: &&Standby| {
@@ -98,12 +98,12 @@ async fn streaming(host: &Host, committed: &str) -> Result<Vec<Standby>, Error> 
     Ok(rows.into_iter().map(standby).collect())
 }
 
-/// Lists the standbys that have replayed the change, and the standbys that the step did not wait for. `seen` holds the
-/// label of every standby that streamed at any time during the wait.
+/// Lists the standbys that have replayed the change, and the standbys that the step did not wait for. `seen` maps
+/// labels to names, for every standby that streamed at any time during the wait.
 async fn describe_standbys(
     host: &Host,
     all: &[Standby],
-    seen: &BTreeSet<String>,
+    seen: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, Error> {
     let (have, behind): (Vec<&Standby>, Vec<&Standby>) = all.iter().partition(|standby| standby.has_replayed);
     let names: Vec<&str> = have.iter().map(|standby| standby.label.as_str()).collect();
@@ -114,8 +114,8 @@ async fn describe_standbys(
     let mut inactive: Vec<String> =
         sqlx::query_scalar(INACTIVE_SLOTS).bind(SLOT_PREFIX).fetch_all(host.server()).await?;
     // A slot usually has its standby's name.
-    inactive.retain(|slot| !seen.iter().any(|label| label.split(" at ").next() == Some(slot)));
-    let gone = seen.iter().filter(|label| all.iter().all(|standby| standby.label != **label));
+    inactive.retain(|slot| !seen.values().any(|name| name == slot));
+    let gone = seen.keys().filter(|label| all.iter().all(|standby| standby.label != **label));
     let behind = behind.iter().map(|standby| (&standby.label, "behind"));
     let disconnected = gone.chain(&inactive).map(|name| (name, "disconnected"));
     lines.extend(

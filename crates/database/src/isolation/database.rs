@@ -4,7 +4,7 @@
 use reeve_domain::TenantId;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule, inside};
 
-use super::streams::Registered;
+use super::streams::{Registered, fill_subjects};
 use super::{AllowedObjects, found};
 use crate::cdc::slots::PREFIX;
 use crate::error::Error;
@@ -21,14 +21,14 @@ use crate::server::{Server, Statement};
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
-    UNION ALL SELECT format('event trigger %s', evtname), evtowner, oid FROM pg_event_trigger
+    UNION ALL SELECT format('{event_trigger}%s', evtname), evtowner, oid FROM pg_event_trigger
         -- Skip Reeve's own triggers: for a move's freeze, for read-only logins, and for a freeze by release 0.2.
         WHERE evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.freeze_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('_reeve_agent.reader_refuse_ddl')
             AND evtfoid IS DISTINCT FROM to_regproc('pg_catalog.reeve_refuse_ddl')
     UNION ALL SELECT format('foreign data wrapper %s', fdwname), fdwowner, oid FROM pg_foreign_data_wrapper
     UNION ALL SELECT format('foreign server %s', srvname), srvowner, oid FROM pg_foreign_server
-    UNION ALL SELECT format('publication %s%s', pubname, CASE WHEN (starts_with(pubname, $2) OR starts_with(pubname, 'reeve_move_'))
+    UNION ALL SELECT format('{publication}%s%s', pubname, CASE WHEN (starts_with(pubname, $2) OR starts_with(pubname, 'reeve_move_'))
         AND pg_get_userbyid(pubowner) NOT IN ({account}, {owner}) THEN ' is owned by ' || pubowner::regrole::text END),
         pubowner, oid FROM pg_publication
     UNION ALL SELECT format('language %s is not trusted', lanname), lanowner, oid FROM pg_language
@@ -45,7 +45,7 @@ const CHECK_QUERY: &str = "
     UNION ALL SELECT DISTINCT format('default privileges of %s grant to PUBLIC', d.defaclrole::regrole),
         d.defaclrole, 0::oid FROM pg_default_acl d
         CROSS JOIN LATERAL aclexplode(d.defaclacl) a WHERE a.grantee = 0 AND d.defaclobjtype IN ('r', 'S', 'n')
-    UNION ALL SELECT format('function %s runs as %s', p.oid::regprocedure, r.rolname), p.proowner, p.oid FROM pg_proc p
+    UNION ALL SELECT format('{function}%s{runs_as}%s', p.oid::regprocedure, r.rolname), p.proowner, p.oid FROM pg_proc p
         JOIN pg_roles r ON r.oid = p.proowner
         WHERE p.prosecdef AND p.oid >= 16384 AND left(r.rolname, 14) <> left(current_database(), 14)
     UNION ALL SELECT format('function %s uses language C or internal', p.oid::regprocedure), p.proowner, p.oid FROM pg_proc p
@@ -127,7 +127,7 @@ pub async fn check(
     // not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
-    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(CHECK_QUERY))
+    let mut objects: Vec<String> = sqlx::query_scalar(server.fill(&fill_subjects(CHECK_QUERY)))
         .bind(&allowed.extensions)
         .bind(PREFIX)
         .bind(server.is_shared())

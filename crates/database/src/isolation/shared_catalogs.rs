@@ -1,10 +1,10 @@
 //! Checks instance-wide state: database privileges, roles, sessions, settings and tablespaces.
 
-use reeve_domain::machine::frozen_text::ORPHANED;
+use reeve_domain::machine::frozen_text::{ORPHANED, ORPHANED_DATABASE};
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
 
-use super::{AllowedObjects, CheckTarget, found, shared_server, tenant};
+use super::{AllowedObjects, CheckTarget, found, shared_server, streams, tenant};
 use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
@@ -221,8 +221,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     (
         Rule::Object,
         check_query!(
-            "SELECT ", tenant_in!("s.database"), ", format('replication slot %s: %s', s.slot_name,
-                coalesce('in database ' || s.database::text, 'physical'))
+            "SELECT ", tenant_in!("s.database"), ", format('{slot}%s%s', s.slot_name,
+                coalesce('{in_database}' || s.database::text, ': physical'))
              FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid
              WHERE (coalesce(a.usename::text, '') <> 'ctl_standby' OR 'ctl_standby' <> ALL ($1))
                AND NOT (s.slot_type = 'physical' AND (starts_with(s.slot_name, 'reeve__')
@@ -273,7 +273,7 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
         .replace("{of_our_tenants}", of_our_tenants)
         .replace("{or_dump}", or_dump)
         .replace("{of_our_roles}", of_our_roles);
-    server.fill(&sql)
+    server.fill(&streams::fill_subjects(&sql))
 }
 
 /// The queries for this server. A shared server uses only those queries of this module that check a tenant's own roles
@@ -343,6 +343,7 @@ pub async fn check(
         // An object with a tenant's name is reported as orphaned, because it may belong to a tenant that this agent
         // does not know yet. Any other object is reported as unknown.
         let subject = match &of {
+            Some(_) if kind == "database" => format!("{ORPHANED_DATABASE}{name}"),
             Some(_) => format!("{ORPHANED}{kind} {name}"),
             None => format!("unknown {kind} {name}"),
         };

@@ -132,7 +132,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
              SELECT r.tenant, format('%s: %s to %s', a.what, a.privilege_type, r.name)
              FROM a JOIN roles r ON r.oid = a.grantee WHERE r.ours AND NOT r.trusted
              UNION ALL
-             SELECT b.tenant, format('replication slot %s: in database %s', s.slot_name, b.name)
+             SELECT b.tenant, format('{slot}%s{in_database}%s', s.slot_name, b.name)
              FROM pg_replication_slots s JOIN dbs b ON b.oid = s.datoid
              WHERE b.ours AND starts_with(s.slot_name, 'reeve_')
              UNION ALL

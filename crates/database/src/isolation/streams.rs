@@ -9,30 +9,34 @@
 
 use std::collections::BTreeMap;
 
+use reeve_domain::machine::frozen_text::{EVENT_TRIGGER, FUNCTION, IN_DATABASE, PUBLICATION, RUNS_AS, SLOT};
+
 use crate::cdc::RESEND_SUFFIX;
 use crate::cdc::slots::PREFIX;
 use crate::identifiers::tenant_of;
 use crate::online::source;
 
-/// The subjects for the objects that a tenant's streams share. A tenant cannot create an object with one of these
-/// subjects. It cannot create event triggers at all, and if it creates a publication, the subject ends in "is owned by
-/// …".
-const OBJECTS: [&str; 7] = [
-    "publication reeve_cdc_tables",
-    "publication reeve_cdc_inserts",
-    "publication reeve_cdc_updates",
-    "event trigger reeve_cdc_start",
-    "event trigger reeve_cdc_end",
-    "event trigger reeve_cdc_rewrite",
-    "event trigger reeve_cdc_drop",
-];
-/// The prefix of the subject for the streams' event trigger function. The rest of the subject is the admin account's
-/// name.
+/// The publications that a tenant's streams share. A tenant cannot imitate them: if a tenant creates a
+/// publication, the finding's subject ends in "is owned by …".
+const PUBLICATIONS: [&str; 3] = ["reeve_cdc_tables", "reeve_cdc_inserts", "reeve_cdc_updates"];
+/// The streams' event triggers. A tenant cannot create event triggers.
+const EVENT_TRIGGERS: [&str; 4] = ["reeve_cdc_start", "reeve_cdc_end", "reeve_cdc_rewrite", "reeve_cdc_drop"];
+/// The streams' function, which runs as the admin account.
 const FUNCTIONS: [&str; 2] = [
-    "function _reeve_agent.cdc_follow_ddl() runs as ",
+    "_reeve_agent.cdc_follow_ddl()",
     // The function of release 0.2. It is replaced when a stream next starts.
-    "function reeve_cdc_follow_ddl() runs as ",
+    "reeve_cdc_follow_ddl()",
 ];
+
+/// Replaces the placeholders in a query that builds findings' subjects. [`Registered`] matches the same constants.
+pub(super) fn fill_subjects(sql: &str) -> String {
+    sql.replace("{slot}", SLOT)
+        .replace("{in_database}", IN_DATABASE)
+        .replace("{publication}", PUBLICATION)
+        .replace("{event_trigger}", EVENT_TRIGGER)
+        .replace("{function}", FUNCTION)
+        .replace("{runs_as}", RUNS_AS)
+}
 
 /// The database of each stream, by the name of its slot. `None`: the registry has not sent its list of streams yet.
 pub struct Registered(pub Option<BTreeMap<String, String>>);
@@ -47,8 +51,8 @@ impl Registered {
 
     /// Whether the subject of a finding is a stream's or a move's slot, in its tenant's database.
     pub fn has_slot(&self, subject: &str) -> bool {
-        let slot = subject.strip_prefix("replication slot ");
-        let slot = slot.and_then(|rest| rest.split_once(": in database "));
+        let slot = subject.strip_prefix(SLOT);
+        let slot = slot.and_then(|rest| rest.split_once(IN_DATABASE));
         slot.is_some_and(|(name, database)| match &self.0 {
             _ if is_of_move(name) => tenant_of(database).is_some(),
             Some(streams) => {
@@ -61,12 +65,17 @@ impl Registered {
 
     /// Whether the subject is an object that a stream or a move of this database needs.
     pub(super) fn has_object(&self, subject: &str, database: &str, account: &str) -> bool {
-        if subject.strip_prefix("publication ").is_some_and(source::is_name) {
+        let publication = subject.strip_prefix(PUBLICATION);
+        if publication.is_some_and(source::is_name) {
             return true;
         }
         let has_stream = |streams: &BTreeMap<String, String>| streams.values().any(|own| own == database);
-        let is_function = subject.strip_suffix(account).is_some_and(|start| FUNCTIONS.contains(&start));
-        (is_function || OBJECTS.contains(&subject)) && self.0.as_ref().is_none_or(has_stream)
+        let function =
+            subject.strip_prefix(FUNCTION).and_then(|rest| rest.strip_suffix(account)?.strip_suffix(RUNS_AS));
+        let is_of_streams = publication.is_some_and(|name| PUBLICATIONS.contains(&name))
+            || subject.strip_prefix(EVENT_TRIGGER).is_some_and(|name| EVENT_TRIGGERS.contains(&name))
+            || function.is_some_and(|name| FUNCTIONS.contains(&name));
+        is_of_streams && self.0.as_ref().is_none_or(has_stream)
     }
 }
 
@@ -95,6 +104,10 @@ mod tests {
             ("publication reeve_cdc_inserts", "t_1", [true, true]),
             ("publication reeve_cdc_inserts", "t_2", [false, true]),
             ("publication reeve_cdc_inserts is owned by t_1_ddl", "t_1", [false, false]),
+            ("event trigger reeve_cdc_drop", "t_1", [true, true]),
+            ("event trigger reeve_cdc_tables", "t_1", [false, false]),
+            ("function reeve_cdc_follow_ddl() runs as ctl_agent", "t_1", [true, true]),
+            ("function reeve_cdc_follow_ddl() runs as postgres", "t_1", [false, false]),
             ("publication reeve_cdc_other", "t_1", [false, false]),
             ("replication slot reeve_move_0123456789abcdef: in database t_000000000001", "", [true, true]),
             ("replication slot reeve_move_0123456789abcdef: in database postgres", "", [false, false]),

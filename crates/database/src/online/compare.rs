@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_proto::v1::MovePhase;
 use sqlx::PgConnection;
 use sqlx::postgres::PgConnectOptions;
@@ -124,7 +125,7 @@ pub(super) async fn run<S: Switch>(
 
 /// A report line that lists what was not checked, if anything.
 pub(super) fn not_checked(all: &[String]) -> Option<String> {
-    (!all.is_empty()).then(|| format!("not checked: {}", differences::list(all, LIST_BYTES_MAX)))
+    (!all.is_empty()).then(|| format!("{NOT_CHECKED}{}", differences::list(all, LIST_BYTES_MAX)))
 }
 
 /// A session on the source that formats values in the same way as the sessions on the target.

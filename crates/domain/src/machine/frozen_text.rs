@@ -21,8 +21,29 @@ pub const LEAKED_ROTATION: &str = "clients: leaked, nobody is waited for";
 
 /// The start of the subject of a role or a database that belongs to no known tenant.
 pub const ORPHANED: &str = "nobody's ";
+/// The start of the subject of such a database. The database's name follows.
+pub const ORPHANED_DATABASE: &str = "nobody's database ";
+/// The start of the subject of a replication slot. The slot's name follows.
+pub const SLOT: &str = "replication slot ";
+/// Separates the name of a logical slot from the name of its database.
+pub const IN_DATABASE: &str = ": in database ";
+/// The start of the subject of a publication.
+pub const PUBLICATION: &str = "publication ";
+/// The start of the subject of an event trigger.
+pub const EVENT_TRIGGER: &str = "event trigger ";
+/// The start of the subject of a `SECURITY DEFINER` function.
+pub const FUNCTION: &str = "function ";
+/// Separates the signature of a `SECURITY DEFINER` function from the name of its owner.
+pub const RUNS_AS: &str = " runs as ";
 /// The start of the subject that stands for the findings of a rule that did not fit into a report.
 pub const MORE_FINDINGS: &str = "and more of them";
+
+// Files.
+
+/// In a backup's manifest, the start of the name of the definition that holds a child table's column order.
+pub const COLUMN_ORDER: &str = "column order of ";
+/// Marks a line to review in the masking rules that an agent drafts. The CLI counts these lines.
+pub const TO_REVIEW: &str = "; REVIEW: ";
 
 // Commands and reports.
 
@@ -68,7 +89,16 @@ mod tests {
             (ESCAPES_NOT_CHECKED, "not checked: escapes from its database"),
             (LEAKED_ROTATION, "clients: leaked, nobody is waited for"),
             (ORPHANED, "nobody's "),
+            (ORPHANED_DATABASE, "nobody's database "),
+            (SLOT, "replication slot "),
+            (IN_DATABASE, ": in database "),
+            (PUBLICATION, "publication "),
+            (EVENT_TRIGGER, "event trigger "),
+            (FUNCTION, "function "),
+            (RUNS_AS, " runs as "),
             (MORE_FINDINGS, "and more of them"),
+            (COLUMN_ORDER, "column order of "),
+            (TO_REVIEW, "; REVIEW: "),
             (ACCEPTING_DATA_LOSS, "accepting data loss"),
             (
                 STILL_NEEDED,

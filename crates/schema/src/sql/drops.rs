@@ -19,6 +19,9 @@ const LONG_KINDS: [&[&str]; 9] = [
 ];
 
 impl Script {
+    /// The prefix of an entry in [`Script::drops`] for a statement whose effect is unknown.
+    pub const NOT_CHECKED: &str = "not checked: ";
+
     /// The dropped objects, such as `table visit` and `column ward.floor`. A statement that can run other code, such
     /// as `DO` or `CALL`, is listed as "not checked".
     pub fn drops(&self) -> Vec<String> {
@@ -41,7 +44,7 @@ impl Script {
                 && !statement.is_setting()
             {
                 let verb = tokens[0].text.to_ascii_uppercase();
-                all.push(format!("not checked: the {verb} on line {}", statement.line));
+                all.push(format!("{}the {verb} on line {}", Script::NOT_CHECKED, statement.line));
             }
         }
         all

@@ -17,7 +17,7 @@ use reeve_client::grpc::Api;
 use reeve_database::Error;
 use reeve_database::isolation::{AllowedObjects, CheckTarget, found};
 use reeve_domain::TenantId;
-use reeve_domain::machine::frozen_text::ORPHANED;
+use reeve_domain::machine::frozen_text::ORPHANED_DATABASE;
 use reeve_domain::tenant::isolation::{CheckCoverage, OPEN_MAX, ObservedFinding, Rule};
 use reeve_domain::tenant::readiness::check_schedule;
 use reeve_host::round_robin::RoundRobin;
@@ -193,7 +193,7 @@ impl IsolationChecker {
         let began = Instant::now();
         let known = self.tenants.known();
         let mut found = check(&self.hosting, &self.plan.allowed, CheckTarget::All(&known)).await?;
-        let kept = self.tenants.departed().into_iter().map(|id| format!("{ORPHANED}database {id}_old_"));
+        let kept = self.tenants.departed().into_iter().map(|id| format!("{ORPHANED_DATABASE}{id}_old_"));
         let kept: Vec<String> = kept.collect();
         found.retain(|one| !kept.iter().any(|start| one.subject.starts_with(start)));
         let mut scope = CheckCoverage::default();

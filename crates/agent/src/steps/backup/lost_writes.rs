@@ -4,6 +4,7 @@
 use reeve_database::backup::differences::{self, Differences};
 use reeve_database::backup::{compare, contents};
 use reeve_database::{provision, roles};
+use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::BackupRef;
 
@@ -25,7 +26,7 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
     };
     let database = context.tenant.id.as_str();
     if !provision::exists(context.hosting.server(), &context.tenant.id).await? {
-        return Ok(Outcome::Done(Proof::of("not checked: the server lacks the tenant's database")));
+        return Ok(Outcome::Done(Proof::of(format!("{NOT_CHECKED}the server lacks the tenant's database"))));
     }
     roles::admit_dump(context.hosting.server(), database).await?;
     context.progress.note("comparing");
@@ -35,7 +36,7 @@ pub(super) async fn list(services: &Services, context: &Context<'_>, backup: &Ba
 
     let mut lines: Vec<String> = found.all().iter().take(LINES_MAX).cloned().collect();
     if !found.unchecked.is_empty() {
-        lines.push(format!("not checked: {}", differences::list(&found.unchecked, UNCHECKED_BYTES_MAX)));
+        lines.push(format!("{NOT_CHECKED}{}", differences::list(&found.unchecked, UNCHECKED_BYTES_MAX)));
     }
     lines.push(match found.all().len() {
         0 => "nothing that was checked has changed since the move's backup".to_owned(),

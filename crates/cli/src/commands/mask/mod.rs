@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;
-use reeve_domain::machine::frozen_text::NOT_CHECKED;
+use reeve_domain::machine::frozen_text::{NOT_CHECKED, TO_REVIEW};
 use serde::Serialize;
 
 use crate::commands::tenant::export;
@@ -175,7 +175,7 @@ async fn init(tenant: &str, path: &Path, session: &Session) -> Result<(), Failur
     session.print(&Drafted {
         file: path.display().to_string(),
         tables: draft.matches("\n[tables.").count(),
-        to_review: draft.matches("; REVIEW: ").count(),
+        to_review: draft.matches(TO_REVIEW).count(),
     })
 }
 

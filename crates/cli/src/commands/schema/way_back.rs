@@ -1,7 +1,7 @@
 //! Lists the down scripts and what they drop, and asks for confirmation before a downgrade.
 
 use reeve_client::v1;
-use reeve_schema::{Kind, Layout, Migration, callbacks};
+use reeve_schema::{Kind, Layout, Migration, Script, callbacks};
 use serde::Serialize;
 
 use super::Versions;
@@ -34,7 +34,7 @@ pub(crate) async fn down_scripts(
         scripts.push(DownScript {
             version,
             path: file.map_or(format!("version {version}"), |file| file.path.clone()),
-            drops: drops.unwrap_or_else(|why| vec![format!("not checked: {why}")]),
+            drops: drops.unwrap_or_else(|why| vec![format!("{}{why}", Script::NOT_CHECKED)]),
         });
     }
     scripts
@@ -77,7 +77,7 @@ pub(crate) fn confirm(
     for script in scripts {
         text.push_str(&format!("\n  {}", script.path));
         for object in &script.drops {
-            let verb = if object.starts_with("not checked") { "" } else { "drops " };
+            let verb = if object.starts_with(Script::NOT_CHECKED) { "" } else { "drops " };
             text.push_str(&format!("\n    {verb}{}", object.replace(char::is_control, " ")));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use reeve_domain::machine::frozen_text::COLUMN_ORDER;
 use reeve_storage::backup::Definition;
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -24,7 +25,7 @@ pub(crate) async fn read_edited(
     edits: &[(&str, &str)],
 ) -> Result<Vec<Definition>, Error> {
     let edit = |sql: String, (from, to): &(&str, &str)| sql.replace(from, to);
-    let sql = edits.iter().fold(DEFINITIONS.to_owned(), edit);
+    let sql = edits.iter().fold(DEFINITIONS.replace("{column_order}", COLUMN_ORDER), edit);
     let query = sqlx::query_as(AssertSqlSafe(sql)).bind(as_before_17);
     let rows: Vec<(String, String, String)> = query.fetch_all(session).await?;
     let definition = |(name, structure, text)| Definition { name, structure, text };
@@ -43,7 +44,7 @@ pub(crate) fn compare(
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
             // A column order is missing only if its table is missing, and the table is reported separately.
-            None if wanted.name.starts_with("column order of ") => {}
+            None if wanted.name.starts_with(COLUMN_ORDER) => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {
                 differences.add(&wanted.name, "differs from the source");

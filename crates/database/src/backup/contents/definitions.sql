@@ -65,7 +65,7 @@ WITH members AS (
     UNION ALL
     -- A child table's column order is a separate entry, because a dump cannot preserve it after the parent has gained a
     -- column.
-    SELECT NULL, NULL, 'column order of ' || r.name, c.names, ''
+    SELECT NULL, NULL, '{column_order}' || r.name, c.names, ''
     FROM relations r JOIN columns c ON c.attrelid = r.oid WHERE r.oid IN (SELECT inhrelid FROM pg_inherits)
     UNION ALL
     -- Inherited constraints follow from their parents. PostgreSQL 18 also lists NOT NULL here.

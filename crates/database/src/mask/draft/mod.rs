@@ -10,6 +10,7 @@ mod suggest;
 use std::fmt::Write;
 
 use reeve_domain::backup::mask::rules::Rule;
+use reeve_domain::machine::frozen_text::TO_REVIEW;
 use reeve_schema::Layout;
 
 use self::relations::Relations;
@@ -48,13 +49,13 @@ pub fn write(schema: &Schema) -> String {
     let _ = match relations.person {
         Some((table, column)) => writeln!(
             text,
-            "\n# Each row of {} is assumed to be a person, identified by {}; REVIEW: this is a guess",
+            "\n# Each row of {} is assumed to be a person, identified by {}{TO_REVIEW}this is a guess",
             quoted(table),
             quoted(column)
         ),
         None => writeln!(
             text,
-            "\n# No table of people was found; REVIEW: give each shift the person's column as `by`"
+            "\n# No table of people was found{TO_REVIEW}give each shift the person's column as `by`"
         ),
     };
     text += WHOLE_TABLES;
@@ -82,7 +83,7 @@ pub fn write(schema: &Schema) -> String {
             };
             let _ = match line {
                 Some((rule, note)) => writeln!(text, "{column} = {}  # {type_name}{note}", value(&rule)),
-                None => writeln!(text, "# {column} = ?  # {type_name}; REVIEW: choose a rule"),
+                None => writeln!(text, "# {column} = ?  # {type_name}{TO_REVIEW}choose a rule"),
             };
         }
     }
@@ -94,7 +95,7 @@ fn note(attribute: &Attribute, rule: &Rule, doubt: Option<&str>) -> String {
     let limit = is_limited.then_some("a constraint limits its values");
     match doubt.into_iter().chain(limit).collect::<Vec<_>>().join(", and ") {
         doubts if doubts.is_empty() => doubts,
-        doubts => format!("; REVIEW: {doubts}"),
+        doubts => format!("{TO_REVIEW}{doubts}"),
     }
 }
 

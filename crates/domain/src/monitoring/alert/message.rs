@@ -138,7 +138,7 @@ impl Alert {
         }
     }
 
-    /// The tenant of its first occurrence.
+    /// The tenant that the alert's first occurrence concerns.
     pub fn first_tenant(&self, state: &State) -> Option<TenantId> {
         self.tenant.clone().or_else(|| self.tenant_before_0_4(state))
     }

@@ -11,7 +11,7 @@ use crate::values::Name;
 /// A running rollout is stuck if no migration has started or finished for this long.
 const STUCK_MS: u64 = 3_600_000;
 
-/// The alerts that are due, by kind and channel, with one line for each cause.
+/// The alerts that should be open, by kind and channel, with one line for each cause.
 pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec<Occurrence>> {
     let mut alerts: BTreeMap<_, Vec<Occurrence>> = BTreeMap::new();
     for rollout in rollout::all(state) {

@@ -170,7 +170,8 @@ impl AlertEvaluation {
         self.say_each(kind, subject, &all.collect::<Vec<_>>());
     }
 
-    /// Raises one alert for all occurrences. The caller puts the most severe first, since only its detail is kept.
+    /// Raises one alert for all occurrences. Only the first detail is kept, so the caller puts the most severe
+    /// occurrence first.
     pub(crate) fn say_each(&mut self, kind: Kind, subject: &str, all: &[Occurrence]) {
         let first = all.first().map_or("", |first| first.detail.as_str());
         let raised = RaisedAlert {

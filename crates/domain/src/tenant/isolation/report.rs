@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ids::{FindingId, Stamp};
 use crate::machine::audit_summary;
-use crate::machine::frozen_text::ORPHANED;
+use crate::machine::frozen_text::{ORPHANED, ORPHANED_DATABASE};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
@@ -173,8 +173,7 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
 /// Whether a finding names a replaced database that the registry still keeps on the agent's group. The database that a
 /// move left behind stays even after its tenant is deleted, and the agent cannot tell it from an orphan.
 fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
-    let name = found.subject.strip_prefix(ORPHANED);
-    let name = name.and_then(|object| object.strip_prefix("database "));
+    let name = found.subject.strip_prefix(ORPHANED_DATABASE);
     let catalog = found.tenant.as_ref().and_then(|id| state.backups.get(id));
     let here = state.group_of_agent(agent).map(|group| &group.name);
     let mut kept = catalog.into_iter().flat_map(|catalog| &catalog.kept);

@@ -106,7 +106,8 @@ impl Workflow for Maintain {
                 }
                 (_, PREEMPTED | CANCELLED) => TenantResult::cancelled(),
                 (_, code) => {
-                    let detail = operation.detail.trim_start_matches("maintain: ");
+                    let step = format!("{}: ", Goal::Maintain.as_str());
+                    let detail = operation.detail.trim_start_matches(&step);
                     TenantResult::new(Outcome::Failed, code, detail)
                 }
             };

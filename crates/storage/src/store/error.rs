@@ -180,7 +180,7 @@ fn of_code(code: &str, page: &str) -> StoreError {
         }
         "NoSuchKey" | "NoSuchUpload" => (Reason::Missing, "it no longer exists"),
         "NotImplemented" => (Reason::Other, "the store does not support a required S3 feature"),
-        _ => (Reason::Other, "the store denied access"),
+        _ => (Reason::Other, "the store returned an error"),
     };
     // Keep only letters and digits, whatever the store sends.
     let code: String = code.chars().filter(char::is_ascii_alphanumeric).take(60).collect();
@@ -246,6 +246,12 @@ pub fn error_chain(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_code_is_not_reported_as_denied_access() {
+        let error = StoreError::of_page(400, "<Error><Code>InvalidPart</Code></Error>");
+        assert_eq!(error, StoreError::new(Reason::Other, "the store returned an error (InvalidPart)"));
+    }
 
     #[test]
     fn the_message_of_a_store_is_shown_on_one_line_and_without_keys() {

@@ -1,6 +1,6 @@
 //! `reeve url`: prints a connection URL for a tenant's database.
 
-mod syntax;
+pub(crate) mod syntax;
 
 use clap::Args;
 use serde::Serialize;

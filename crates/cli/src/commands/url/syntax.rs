@@ -52,7 +52,7 @@ fn address((host, port): &(String, u32)) -> String {
 
 /// Percent-encodes everything except RFC 3986's unreserved characters. Drivers disagree on whether `+` means a space,
 /// but they all understand `%20` and `%2B`.
-fn escape(bytes: &[u8]) -> String {
+pub(crate) fn escape(bytes: &[u8]) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     percent_encode(bytes, ENCODED).to_string()
 }

@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
+use crate::commands::url::syntax::escape;
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -45,6 +46,12 @@ impl Login<'_> {
     pub(super) fn parse(message: &[u8]) -> Option<Login<'_>> {
         let mut lines = str::from_utf8(message).ok()?.lines();
         Some(Login { user: lines.next()?, database: lines.next()?, password: lines.next()? })
+    }
+
+    fn url(&self, port: u16) -> String {
+        let [user, password, database] =
+            [self.user, self.password, self.database].map(|text| escape(text.as_bytes()));
+        format!("postgresql://{user}:{password}@{HOST}:{port}/{database}?sslmode=disable")
     }
 }
 
@@ -110,17 +117,13 @@ pub(super) async fn run(
 fn spawn(command: &[OsString], login: &Login<'_>, slug: Option<&str>, port: u16) -> io::Result<Child> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let Login { user, database, password } = login;
-    let escaped: String = url::form_urlencoded::byte_serialize(password.as_bytes()).collect();
     let mut child = Command::new(program);
     for name in OVERRIDING {
         child.env_remove(name);
     }
     child
         .args(arguments)
-        .env(
-            "DATABASE_URL",
-            format!("postgresql://{user}:{escaped}@{HOST}:{port}/{database}?sslmode=disable"),
-        )
+        .env("DATABASE_URL", login.url(port))
         .env("PGPORT", port.to_string())
         .envs([
             ("PGHOST", HOST),
@@ -157,5 +160,19 @@ impl Drop for ProcessGroup {
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id as i32)) {
             let _ = kill_process_group(leader, Signal::KILL);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_password_is_percent_encoded_in_the_url() {
+        let login = Login { user: "t_1_mig", database: "t_1", password: "a b+c@/" };
+        assert_eq!(
+            login.url(5432),
+            "postgresql://t_1_mig:a%20b%2Bc%40%2F@127.0.0.1:5432/t_1?sslmode=disable"
+        );
     }
 }

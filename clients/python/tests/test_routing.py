@@ -14,7 +14,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 
-from reeve import ConfigError, NoTenant, Reeve, TokenOptions, current_tenant
+from reeve import ConfigError, NoTenant, Reeve, TokenOptions, Unavailable, current_tenant
 from reeve.asgi import TenantMiddleware
 from reeve.testing import FakeReeve, FakeTenant
 
@@ -207,3 +207,14 @@ class Routing(unittest.TestCase):
             with mock.patch.dict(os.environ, clear=True), Reeve(**settings) as reeve:
                 self.assertRaisesRegex(ConfigError, message, reeve.ready)
         self.assertRaisesRegex(ConfigError, "https", Reeve, token=options(jwks_url="http://id.example/keys"))
+
+    def test_the_first_lookup_waits_for_the_clients_timeout(self):
+        # The link opens without a connection, so the list of tenants never arrives.
+        with (
+            mock.patch("reeve._session.Session._registry", mock.AsyncMock()),
+            mock.patch("reeve._session.CALL_TIMEOUT", 0.01),
+            Reeve(nodes="localhost:1", identity="/nonexistent", timeout=0.3) as reeve,
+        ):
+            began = time.monotonic()
+            self.assertRaisesRegex(Unavailable, "cannot list the tenants", reeve.run_as("a").__enter__)
+            self.assertGreaterEqual(time.monotonic() - began, 0.3)

@@ -45,12 +45,14 @@ class Session:
         read_token: Callable[[], str | None],
         network: str,
         passwords_max: int,
+        timeout: float,
         on_change: Callable[[str], None],
     ) -> None:
         self.catalog = Catalog(self._changed)
         self._background = background
         self._connect = partial(self._open, folder, nodes, read_token)
         self._network = network
+        self._timeout = timeout
         self._on_change = on_change
         self._watch = Watch(self.catalog, network)
         self._credentials = Credentials(background, passwords_max)
@@ -150,7 +152,7 @@ class Session:
 
     async def _find(self, claim: Claim) -> Resolution | None:
         # Only the watch lists a tenant that is not serving.
-        await self._listed(CALL_TIMEOUT)
+        await self._listed(self._timeout)
         resolution = self.catalog.get(claim)
         if resolution and resolution.state == "provisioning":
             # Its creator may learn that it is ready, and use it, before the watch reports that.

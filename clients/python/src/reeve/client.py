@@ -297,7 +297,7 @@ class Reeve:
         network = self._network or os.environ.get("REEVE_NETWORK", "")
         passwords_max = 8 * self._limits[0]
         return lambda background, on_change: Session(
-            background, nodes, folder, self._read_join_token, network, passwords_max, on_change
+            background, nodes, folder, self._read_join_token, network, passwords_max, self._timeout, on_change
         )
 
     def _read_join_token(self) -> str | None:

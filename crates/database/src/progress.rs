@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use reeve_proto::v1::{MoveProgress, StepKey, StepProgress};
 use tokio::time::Instant;
 
-/// A lag that was measured longer ago is not reported.
+/// A move's lag is reported for this long after it was measured.
 const LAG_VALID_FOR: Duration = Duration::from_secs(5);
 
 /// The progress of one attempt. Cheap to clone.
@@ -36,29 +36,29 @@ impl Progress {
         self.keep_alive();
     }
 
-    /// Extends the deadline for work that has no measure, such as an index build.
+    /// Extends the deadline during work whose progress cannot be measured, such as an index build.
     pub fn keep_alive(&self) {
         self.0.lock().moved = Some(Instant::now());
     }
 
-    /// Sets a note on what the step is doing or waiting for. It must not contain tenant data.
+    /// Sets a note on what the step is doing or waiting for. The note must not contain tenant data.
     pub fn note(&self, note: &str) {
         note.clone_into(&mut self.0.lock().reported.note);
     }
 
-    /// Sets the progress details of a move. It does not extend the deadline.
+    /// Sets the progress details of a move, without extending the deadline.
     pub fn set_move(&self, progress: MoveProgress) {
         let mut state = self.0.lock();
         state.reported.move_progress = Some(progress);
         state.lag_measured = Some(Instant::now());
     }
 
-    /// Names the attempt in its reports.
+    /// Sets the key that identifies this attempt in progress reports.
     pub fn set_key(&self, key: &StepKey) {
         self.0.lock().reported.key = Some(key.clone());
     }
 
-    /// What a heartbeat sends.
+    /// The progress to send in a heartbeat.
     pub fn report(&self) -> StepProgress {
         let state = self.0.lock();
         let mut reported = state.reported.clone();
@@ -70,12 +70,12 @@ impl Progress {
         reported
     }
 
-    /// The port on which the step waits for its client. 0: none.
+    /// Sets the port on which the step waits for its client. 0 means that there is no such port.
     pub fn set_transfer_port(&self, port: u16) {
         self.0.lock().reported.transfer_port = port.into();
     }
 
-    /// Returns once there has been no progress for `limit`, counted from `since` at the earliest.
+    /// Returns once there has been no progress for `limit`. Time before `since` does not count.
     pub async fn stalled(&self, since: Instant, limit: Duration) {
         loop {
             let deadline = self.0.lock().moved.map_or(since, |moved| moved.max(since)) + limit;

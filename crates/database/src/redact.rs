@@ -28,17 +28,18 @@ const NAMES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
 /// may be unable to read them all.
 pub const SHARED_NAMES: &str = "SELECT rolname::text FROM pg_roles UNION SELECT datname FROM pg_database \
     UNION SELECT spcname FROM pg_tablespace UNION SELECT unnest(string_to_array(name, '.')) FROM pg_settings";
-/// The SQLSTATE class of data exceptions. Their messages quote a value, so the SQL's words are not allowed in them: a
-/// word that happened to equal the value would reveal it.
+/// The SQLSTATE class of data exceptions, whose messages quote a value. For these errors, the words of the SQL are not
+/// added to the allowlist. If one of those words happened to equal the value, the value would be shown.
 const DATA_EXCEPTION: &str = "22";
 
-/// The names of the objects in the session's database. It prepares no statement, which `DISCARD ALL` would invalidate.
+/// The names of the objects in the session's database. The query is not prepared, because `DISCARD ALL` would
+/// invalidate a prepared statement.
 pub async fn catalog_names(session: &mut PgConnection) -> sqlx::Result<Vec<String>> {
     let rows = sqlx::raw_sql(NAMES).fetch_all(session).await?;
     rows.iter().map(|row| row.try_get(0)).collect()
 }
 
-/// Whether a function's code chose the error's texts and fields.
+/// Whether the error came from `RAISE` or `ASSERT` in PL/pgSQL. In that case, user code chose its texts and fields.
 pub(crate) fn is_raised(error: &PgDatabaseError) -> bool {
     matches!(error.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"))
 }
@@ -59,7 +60,7 @@ pub struct Names(Arc<Mutex<Known>>);
 #[derive(Default)]
 struct Known {
     allowlist: Allowlist,
-    /// When each database's catalog was last read for the log.
+    /// When each database's catalog was last read to redact PostgreSQL's log.
     read: HashMap<String, Instant>,
 }
 
@@ -76,7 +77,7 @@ impl Names {
         work(&self.0.lock().allowlist)
     }
 
-    /// Whether a database's catalog was read within this time.
+    /// Whether a database's catalog was read within the last `period`.
     pub fn was_read_within(&self, database: &str, period: Duration) -> bool {
         self.0.lock().read.get(database).is_some_and(|at| at.elapsed() < period)
     }

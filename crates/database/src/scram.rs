@@ -11,10 +11,12 @@ pub fn verifier(password: &str) -> String {
     scram_sha_256(password.as_bytes())
 }
 
-/// A verifier with one iteration instead of 4096, only for a [`random_password`] that the agent itself logs in with.
+/// A verifier with one iteration instead of 4096. Use it only for a [`random_password`] that the agent itself logs in
+/// with.
 ///
-/// Iterations slow down guessing, which 256 random bits rule out anyway. They would be computed three times for each
-/// login: here, in the client, and in `ALTER ROLE`, which tests the verifier against the empty password.
+/// Iterations slow down guessing, but a password of 256 random bits cannot be guessed anyway. The iterations are
+/// computed three times for each login: here, in the client, and in `ALTER ROLE`, which tests the verifier against the
+/// empty password.
 pub fn quick_verifier(password: &str) -> String {
     let sign = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
     let salt: [u8; 16] = rand::random();
@@ -29,8 +31,8 @@ pub fn quick_verifier(password: &str) -> String {
     )
 }
 
-/// Whether PostgreSQL treats this text as a verifier rather than a password. The iteration count is limited too,
-/// because `ALTER ROLE` computes that many iterations.
+/// Whether PostgreSQL treats this text as a verifier rather than a password. A verifier with too many iterations is
+/// rejected too, because `ALTER ROLE` would have to compute them all.
 pub fn is_verifier(text: &str) -> bool {
     let bytes = |part: &str| STANDARD.decode(part).map_or(0, |decoded| decoded.len());
     let parts: Vec<&str> = text.split('$').collect();

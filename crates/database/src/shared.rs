@@ -13,10 +13,10 @@ pub use crate::server::sharing::FOREIGN;
 use crate::server::sharing::{Sharing, foreign};
 use crate::{provision, roles};
 
-/// The code of the error for a server that another group of the cluster uses.
+/// The error code for a server that is already used by another group of the cluster.
 pub const CLAIMED: &str = "CLAIMED";
 
-/// The comment on the cluster's marker role `$1`, and whether the account has that role's privileges.
+/// Selects the comment on the cluster's marker role `$1`, and whether the account has that role's privileges.
 const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), ''), pg_has_role(oid, 'USAGE') \
     FROM pg_roles WHERE rolname = $1";
 const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
@@ -43,7 +43,7 @@ pub async fn claim(server: &Server) -> Result<(), Error> {
             ),
         ];
         let created = server.in_one_transaction("postgres", &statements).await;
-        // Another agent may have been faster.
+        // Ignore a failure if another agent created the marker role first.
         if !is_claimed(server, sharing).await? {
             created?;
         }
@@ -58,7 +58,7 @@ pub async fn check_claim(server: &Server) -> Result<(), Error> {
     has_claim(server).await.map(drop)
 }
 
-/// Whether the group has claimed this server. Fails as [`check_claim`] does.
+/// Whether the group has claimed this server. Fails in the same cases as [`check_claim`].
 pub async fn has_claim(server: &Server) -> Result<bool, Error> {
     is_claimed(&server.observer(), server.require_sharing()?).await
 }
@@ -88,7 +88,7 @@ async fn is_claimed(server: &Server, sharing: &Sharing) -> Result<bool, Error> {
         if !is_member {
             let why = format!(
                 "another account created this cluster's roles on the server; use that account, or have it grant \
-                 {mark} and its roles to this one WITH ADMIN OPTION"
+                 {mark} and the cluster's other roles to the current account WITH ADMIN OPTION"
             );
             return Err(Error::permanent("ACCOUNT", why));
         }

@@ -11,12 +11,12 @@ use crate::identifiers::Ident;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// For each tenant's database: sessions, slow statements, the oldest transaction, blocks, deadlocks, and the age of its
-/// oldest row. The agent's own sessions do not count.
+/// Selects, for each tenant's database: sessions, slow statements, the oldest transaction, blocks found in the cache
+/// and read from disk, deadlocks, and the transaction ID age. The agent's own sessions do not count.
 ///
-/// The last column is a fingerprint of what a login depends on. It changes with the database, its roles (`xmin` is new
-/// after each `ALTER` or `GRANT`), memberships, role settings and the loaded configuration, and when a connection limit
-/// is reached.
+/// The last column is a fingerprint of the state that decides whether a login succeeds. It covers the database, its
+/// roles, role memberships, role settings and the loaded configuration. Catalog changes show in `xmin`, which is new
+/// after each `ALTER` or `GRANT`. The fingerprint also changes when a connection limit is reached.
 const ALL: &str = "
     SELECT d.datname::text, coalesce(a.sessions, 0), coalesce(a.slow, 0), coalesce(a.oldest, 0),
         coalesce(s.blks_hit, 0), coalesce(s.blks_read, 0), coalesce(s.deadlocks, 0), age(d.datfrozenxid)::bigint,
@@ -52,7 +52,7 @@ pub struct Load {
     read: i64,
     deadlocks: i64,
     xid_age: i64,
-    /// Opaque; see `ALL`.
+    /// An opaque fingerprint of the state that decides whether a login succeeds; see `ALL`.
     pub login_state: String,
 }
 
@@ -74,8 +74,8 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    // An account that cannot read `pg_authid` does not see a password change in `pg_roles`. Use the server's count of
-    // role updates instead, although it does not show which role changed.
+    // An account that cannot read `pg_authid` reads `pg_roles`, which does not show password changes. For such an
+    // account, use the server's count of role updates, although the count does not show which role changed.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",

@@ -7,21 +7,21 @@ use reeve_domain::values::Cidr;
 
 use crate::identifiers::RoleSuffix;
 
-/// A tenant as the registry describes it in an order.
+/// A tenant's settings, as the registry sends them to the agent in a step's order.
 #[derive(Clone, Debug)]
 pub struct TenantSpec {
     pub id: TenantId,
     pub connection_limit: u32,
     pub allowlist: Vec<Cidr>,
     pub channel: String,
-    /// 0: the newest.
+    /// The schema version to migrate to. 0 means the channel's newest version.
     pub target_version: u32,
     pub active_slot: Slot,
     pub credential_version: u64,
     /// An ICU locale; empty for the instance's default.
     pub locale: String,
     pub database_settings: BTreeMap<String, String>,
-    /// Its channel allows large objects.
+    /// Whether the tenant's channel allows large objects.
     pub large_objects: bool,
 }
 
@@ -41,7 +41,7 @@ impl Slot {
         }
     }
 
-    /// How the role's name ends.
+    /// The suffix of this login's role name.
     pub fn ending(self) -> RoleSuffix {
         match self {
             Slot::A => RoleSuffix::A,

@@ -1,7 +1,8 @@
-//! Applies the registry's settings to a tenant's database, and enables large objects if its channel allows them.
+//! Applies the registry's settings to a tenant's database, and enables large objects if the tenant's channel allows
+//! them.
 //!
 //! The comment on the tenant's `_ddl` role lists the applied settings, one per line. A tenant cannot change that
-//! comment. The isolation check accepts exactly the listed settings, and its repair restores them.
+//! comment. The isolation check accepts exactly the listed settings, and restores them when it repairs the database.
 
 use reeve_domain::TenantId;
 use reeve_domain::tenant::database_settings::DatabaseSettings;
@@ -13,7 +14,7 @@ use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
 /// The setting that turns off privilege checks on large objects. A large object belongs to the login that created it,
-/// but a tenant's two logins alternate at each password rotation. With this setting, both of them and the dump role can
+/// but a tenant's two logins alternate at each password rotation. With this setting, both logins and the dump role can
 /// use every large object.
 const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 /// The functions that create a large object.
@@ -44,8 +45,8 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
         super::NOT_PERMITTED => {
             let names: Vec<&str> = tenant.database_settings.keys().map(String::as_str).collect();
             let why = format!(
-                "the account may not set one of these database settings: {}; it needs GRANT SET ON PARAMETER for those \
-                 that only a superuser can set, and for custom ones",
+                "the account may not set one of these database settings: {}; it needs GRANT SET ON PARAMETER for \
+                 custom settings, and for settings that only a superuser can set",
                 names.join(", ")
             );
             Error::permanent("DATABASE_SETTING", why)

@@ -1,7 +1,7 @@
-//! Removes the grants and policies in other databases that name a deleted tenant's roles, so that the roles can be
-//! dropped.
+//! Removes references to a deleted tenant's roles from other databases, so that the roles can be dropped. These
+//! references are grants and policies.
 //!
-//! This drops no object, because the roles own nothing outside their own database, which has already been dropped.
+//! No object is dropped here. The roles own objects only in the tenant's database, which has already been dropped.
 
 use crate::error::Error;
 use crate::identifiers::{literal, quoted};
@@ -9,7 +9,7 @@ use crate::server::capabilities::Capability;
 use crate::server::sharing::FOREIGN;
 use crate::server::{Server, Statement};
 
-/// The databases in which something names one of these roles.
+/// The databases that refer to any of these roles.
 pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>, Error> {
     let naming = sqlx::query_scalar(
         "SELECT DISTINCT d.datname::text FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
@@ -19,9 +19,11 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
     Ok(naming.bind(roles).fetch_all(server).await?)
 }
 
-/// Keeps a database's tenant from changing privileges until the transaction ends. It also ends every session in that
-/// database whose open transaction has written, because PostgreSQL does not show which of them changed privileges. That
-/// is disruptive, so use it only after a concurrent privilege change has made an attempt fail.
+/// Statements that keep a database's tenant from changing privileges until the transaction ends.
+///
+/// They also end every session in that database that has uncommitted writes, because PostgreSQL does not show which
+/// sessions changed privileges. Ending sessions is disruptive, so use these statements only after a concurrent
+/// privilege change has made an attempt fail.
 const LOCK_PRIVILEGES: [&str; 2] = [
     "LOCK TABLE pg_default_acl, pg_class, pg_attribute, pg_proc, pg_namespace, pg_type, pg_policy, \
      pg_largeobject_metadata IN SHARE ROW EXCLUSIVE MODE",
@@ -29,8 +31,8 @@ const LOCK_PRIVILEGES: [&str; 2] = [
      WHERE datname = current_database() AND usename <> {account} AND backend_xid IS NOT NULL",
 ];
 
-/// [`LOCK_PRIVILEGES`], if the account can lock catalogs and the server is not shared. Otherwise no statements, so the
-/// next attempt may fail in the same way.
+/// Returns [`LOCK_PRIVILEGES`] if the account can lock catalogs and the server is not shared. Otherwise returns no
+/// statements, and a concurrent privilege change may make the next attempt fail too.
 pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
     match server.capabilities().has(Capability::WriteCatalogs) && !server.is_shared() {
         true => LOCK_PRIVILEGES.map(|sql| server.fill(sql).0).into(),
@@ -45,8 +47,8 @@ pub fn revocations(server: &Server, roles: &[String]) -> Vec<Statement> {
     let [lend, take_back] = if server.is_shared() { LEND_SCHEMAS } else { LEND_ALL_DATA };
     let passed_on = PASSED_ON.replace("$lend", lend).replace("$take_back", take_back);
     let mut statements = vec![server.fill(&passed_on).0.replace("$those", &those)];
-    // Drop one role at a time. With several, PostgreSQL would try to change a default privilege between two of them
-    // twice.
+    // Run `DROP OWNED` for one role at a time. A default privilege may name two of the roles, and a single statement
+    // for both would try to change that privilege twice.
     statements.extend(roles.iter().map(|role| format!("DROP OWNED BY {}", quoted(role))));
     statements
 }
@@ -61,7 +63,7 @@ pub(crate) async fn revoke_in(
     let revoked = server.execute_ending_blockers(database, statements).await;
     revoked.map_err(|error| match error.code() {
         "42501" | FOREIGN => error.of(format!(
-            "database {database} refers to the tenant's roles; have its owner run DROP OWNED BY for them there"
+            "database {database} refers to the tenant's roles; have its owner run DROP OWNED BY for these roles there"
         )),
         _ => error,
     })
@@ -71,8 +73,8 @@ const LEND_ALL_DATA: [&str; 2] = [
     "EXECUTE format('GRANT pg_read_all_data TO %s', given.giver);",
     "EXECUTE format('REVOKE pg_read_all_data FROM %s', given.giver);",
 ];
-/// Gives a grantor temporary access to the schemas, and takes it back. It replaces [`LEND_ALL_DATA`] on a shared
-/// server, where the account may be unable to grant `pg_read_all_data`.
+/// SQL that gives a grantor temporary access to the schemas, and SQL that takes the access back. A shared server uses
+/// this pair instead of [`LEND_ALL_DATA`], because the account may be unable to grant `pg_read_all_data` there.
 const LEND_SCHEMAS: [&str; 2] = [
     "lent := (SELECT string_agg(quote_ident(nspname), ', ') FROM pg_namespace WHERE nspowner IN {our_roles}
         AND NOT has_schema_privilege(given.giver::oid, oid, 'USAGE'));
@@ -80,11 +82,12 @@ const LEND_SCHEMAS: [&str; 2] = [
     "IF lent IS NOT NULL THEN EXECUTE format('REVOKE USAGE ON SCHEMA %s FROM %s', lent, given.giver); END IF;",
 ];
 
-/// Revokes privileges that were granted by a role other than the object's owner. `DROP OWNED` misses those, because
-/// they can be revoked only as the grantor. Acting as the grantor here runs no tenant's code.
+/// Revokes privileges that were granted by a role other than the object's owner. `DROP OWNED` misses these privileges,
+/// because only their grantor can revoke them. This SQL therefore switches to the grantor's role, but runs no tenant
+/// code.
 ///
-/// To revoke, the grantor needs access to the schema and a grant option from the owner. It may have lost both, so they
-/// are granted temporarily.
+/// To revoke, the grantor needs access to the schema and a grant option from the owner. The grantor may have lost
+/// both, so this SQL grants them temporarily.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

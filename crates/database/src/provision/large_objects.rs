@@ -8,13 +8,14 @@ use crate::identifiers::Ident;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Large objects per transaction. Each takes a lock until the transaction ends, and PostgreSQL's lock table is small.
+/// How many large objects one transaction reassigns. Each object stays locked until the transaction ends, and
+/// PostgreSQL's lock table is small.
 const BATCH: usize = 1_000;
 const NEXT: &str = "SELECT oid::bigint FROM pg_largeobject_metadata \
     WHERE lomowner IN (to_regrole($1 || '_a')::oid, to_regrole($1 || '_b')::oid) LIMIT $2";
 
-/// Makes the group role the owner of the logins' large objects. Call it at a password rotation: the application then
-/// changes to its other login, which could not use the first login's large objects.
+/// Makes the group role the owner of the logins' large objects. Call it at a password rotation, when the application
+/// switches from one login to the other. Otherwise the new login could not use the old login's large objects.
 pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     if server.capabilities().has(Capability::BuiltInPrivileges) || !super::exists(server, tenant).await? {
         return Ok(());
@@ -26,7 +27,7 @@ pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<
         if ids.is_empty() {
             return Ok(());
         }
-        // The application may have removed one meanwhile.
+        // Look the objects up again, because the application may have removed some since the query above.
         let share = format!(
             "DO $reeve$ DECLARE id oid; BEGIN \
              FOR id IN SELECT oid FROM pg_largeobject_metadata WHERE oid = ANY (ARRAY{ids:?}::oid[]) LOOP \

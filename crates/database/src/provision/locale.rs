@@ -8,10 +8,11 @@ use crate::server::Server;
 const ICU_COLLATIONS: &str =
     "SELECT left(collname, -6) FROM pg_collation WHERE collprovider = 'i' AND collname LIKE '%-x-icu'";
 
-/// The options of `CREATE DATABASE` for a locale; empty for none.
+/// The options of `CREATE DATABASE` for a locale. An empty locale needs no options.
 ///
-/// PostgreSQL accepts almost any text as an ICU locale and then sorts by the root locale, so each subtag is checked
-/// here. Their combination is not checked: ICU resolves `zh-CN` and `en-VN` without having a collation of that name.
+/// PostgreSQL accepts almost any text as an ICU locale, and sorts by the root locale if the text is unknown. So this
+/// function checks each subtag. It does not check the combination of subtags, because ICU resolves locales such as
+/// `zh-CN` and `en-VN` that have no collation of their own.
 pub(super) async fn options(server: &Server, locale: &str) -> Result<String, Error> {
     if locale.is_empty() {
         return Ok(String::new());

@@ -16,7 +16,7 @@ pub use crate::server::sharing::CANARY;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
-/// The comment on a database that is complete.
+/// The comment that marks a database as completely set up.
 pub const READY: &str = "reeve database, closed to all but its tenant";
 
 const COUNT: &str = "SELECT count(*) FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
@@ -26,8 +26,8 @@ const NOT_PERMITTED: &str = "42501";
 const KEPT_BY_PUBLIC: &str = "SELECT 'the language plpgsql' WHERE has_language_privilege('public', 'plpgsql', 'USAGE') \
     UNION ALL SELECT 'large objects' WHERE has_function_privilege('public', 'lo_create(oid)', 'EXECUTE')";
 
-/// Creates the tenant's database or completes it, and revokes public access before any of the tenant's code is in it.
-/// On a shared server the tenant is not admitted yet; see the module `admission`.
+/// Creates the tenant's database, or finishes setting it up. Public access is revoked before the database contains any
+/// tenant code. On a shared server, the tenant cannot connect yet; see the module `admission`.
 ///
 /// The tenant's roles must exist. Returns a warning for each privilege that the account could not revoke.
 pub async fn create_database(
@@ -40,7 +40,7 @@ pub async fn create_database(
         let create = create_statement(server, tenant, database).await? + closed_at_first(server);
         let created = server.execute_outside_transaction(create).await;
         created.map_err(|error| match error.code() {
-            // An abandoned attempt may still be creating it. The next one finds it.
+            // An abandoned attempt may still be creating the database. The next attempt will find that it exists.
             "23505" => Error::retry("23505", "another session is creating the database"),
             _ => error,
         })?;
@@ -59,8 +59,8 @@ pub async fn create_database(
     Ok(warnings)
 }
 
-/// The `CREATE DATABASE` option that keeps a new database closed on a shared server. Reeve has no HBA rules there, so
-/// any login could otherwise connect before `PUBLIC` loses its privileges.
+/// The `CREATE DATABASE` option that makes a new database refuse connections on a shared server. Reeve has no HBA
+/// rules there, so any login could otherwise connect before `PUBLIC` loses its privileges.
 fn closed_at_first(server: &Server) -> &'static str {
     match server.is_shared() {
         true => " ALLOW_CONNECTIONS false",
@@ -87,7 +87,7 @@ pub(crate) async fn grant_schemas(server: &Server, database: &str, tenant: &Tena
     })
 }
 
-/// Verifies the revocations, because a `REVOKE` on another role's object only warns.
+/// Verifies that the revocations took effect. A `REVOKE` on another role's object only gives a warning, not an error.
 async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, Error> {
     if server.capabilities().has(Capability::BuiltInPrivileges) {
         return Ok(Vec::new());
@@ -105,7 +105,7 @@ async fn check_revoked(server: &Server, database: &str) -> Result<Vec<String>, E
     Ok(kept.iter().map(warning).collect())
 }
 
-/// Drops the tenant's database, and ends its sessions. It must have no replication slot in use.
+/// Drops the tenant's database, and ends its sessions. The database must have no replication slot in use.
 pub async fn drop_database(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     drop_by_name(server, tenant.as_str()).await?;
     match exists(server, tenant).await? {
@@ -119,7 +119,7 @@ pub(crate) async fn drop_by_name(server: &Server, database: &str) -> Result<(), 
     let drop = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", quoted(database));
     let dropped = server.execute_outside_transaction_ending_blockers(drop).await;
     dropped.map_err(|error| match error.code() {
-        // Retry: a hosting provider's monitoring connects briefly to every database, as a superuser.
+        // A hosting provider's monitoring connects to every database as a superuser. Such a session is brief, so retry.
         NOT_PERMITTED => Error::retry(
             "SESSIONS",
             format!(
@@ -157,16 +157,16 @@ pub fn database_grants(tenant: &TenantId) -> Vec<Statement> {
     grants_with_connect(tenant.as_str(), tenant, &Ident::of(tenant))
 }
 
-/// Like [`database_grants`], for any server and any database name. On a shared server these grants do not admit the
-/// tenant.
+/// Like [`database_grants`], for any server and any database name. On a shared server, these grants let the migration
+/// role connect, but not the tenant's logins.
 pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Statement> {
     let connects = match server.is_shared() {
         true => Ident::role(tenant, RoleSuffix::Mig),
         false => Ident::of(tenant),
     };
     let mut grants = grants_with_connect(database, tenant, &connects);
-    // Grant the account `CONNECT` directly. Otherwise each of its logins would search its thousands of role memberships
-    // for the owner role.
+    // Grant `CONNECT` directly to the account. Otherwise, each time the account connects, PostgreSQL would search the
+    // account's thousands of role memberships for the owner role.
     let direct = format!("GRANT CONNECT ON DATABASE {} TO CURRENT_USER", quoted(database));
     grants.extend((!server.capabilities().has(Capability::ActAsAnyRole)).then_some(direct));
     grants
@@ -181,7 +181,7 @@ fn grants_with_connect(database: &str, tenant: &TenantId, connects: &Ident) -> V
     ]
 }
 
-/// The privileges inside the database, also on objects that are created later.
+/// Statements that set the privileges inside the database, including those on objects that are created later.
 pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
     let group = Ident::of(tenant).quoted();
     let ddl = Ident::role(tenant, RoleSuffix::Ddl).quoted();
@@ -192,27 +192,27 @@ pub fn schema_grants(tenant: &TenantId) -> Vec<Statement> {
         format!("GRANT USAGE ON SCHEMA public TO {group}"),
         format!("{default} IN SCHEMA public GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO {group}"),
         format!("{default} IN SCHEMA public GRANT USAGE, SELECT ON SEQUENCES TO {group}"),
-        // This one must be global: revoking it per schema has no effect.
+        // This statement has no `IN SCHEMA`, because revoking this default privilege per schema has no effect.
         format!("{default} REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"),
         format!("{default} IN SCHEMA public GRANT EXECUTE ON FUNCTIONS TO {group}"),
         "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC".to_owned(),
         format!("GRANT USAGE ON LANGUAGE plpgsql TO {ddl}"),
         format!("REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC", database_settings::CREATE_LARGE_OBJECTS),
         format!("CREATE SCHEMA IF NOT EXISTS _reeve AUTHORIZATION {ddl}"),
-        // So that a service can read the schema version.
+        // These two grants let a service read the schema version.
         format!("GRANT USAGE ON SCHEMA _reeve TO {group}"),
         format!("{default} IN SCHEMA _reeve GRANT SELECT ON TABLES TO {group}"),
     ]
 }
 
-/// Whether the tenant's database exists, and is this cluster's.
+/// Whether the tenant's database exists and belongs to this cluster.
 pub async fn exists(server: &Server, tenant: &TenantId) -> Result<bool, Error> {
     let found: i64 =
         sqlx::query_scalar(server.fill(COUNT)).bind(tenant.to_string()).fetch_one(server).await?;
     Ok(found == 1)
 }
 
-/// The comment on a database. `None` if it has none, or this cluster has no such database.
+/// The comment on a database. `None` if there is no comment, or if this cluster has no such database.
 pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, Error> {
     let found: Option<Option<String>> = sqlx::query_scalar(server.fill(
         "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = $1 AND oid IN {our_databases}",
@@ -223,11 +223,11 @@ pub async fn comment(server: &Server, database: &str) -> Result<Option<String>, 
     Ok(found.flatten())
 }
 
-/// Creates the role that owns the databases, and revokes public access to the databases. Needed once per instance; safe
-/// to repeat. A shared server gets `shared::claim` instead.
+/// Creates the role that owns the tenants' databases, and revokes public access to `postgres` and `template1`. Each
+/// instance needs this once, and repeating it is safe. For a shared server, call `shared::claim` instead.
 pub async fn create_owner(server: &Server) -> Result<(), Error> {
     if server.is_shared() {
-        return Err(Error::permanent("SHARED", "the databases of an external server are not all Reeve's"));
+        return Err(Error::permanent("SHARED", "an external server may have databases that are not Reeve's"));
     }
     let known: i64 = sqlx::query_scalar("SELECT count(*) FROM pg_roles WHERE rolname = 'ctl_owner'")
         .fetch_one(server)
@@ -241,8 +241,8 @@ pub async fn create_owner(server: &Server) -> Result<(), Error> {
     Ok(())
 }
 
-/// Creates a database with no legitimate use, so that any session in it is a finding. Every probe tests access to
-/// it.
+/// Creates the canary database. It has no legitimate use, so any session in it is a finding. Every probe tests access
+/// to this database.
 pub async fn create_canary(server: &Server) -> Result<(), Error> {
     let (canary, owner) = (server.canary(), server.owner_role());
     let known: i64 = sqlx::query_scalar(server.fill(COUNT)).bind(canary).fetch_one(server).await?;

@@ -11,12 +11,12 @@ use crate::server::{Server, Statement};
 use crate::tenant::{Slot, TenantSpec};
 
 const PLAIN: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS";
-/// The SQLSTATEs for a role that has dependents or is in use, and for a concurrent change of privileges ("tuple
-/// concurrently updated").
+/// The SQLSTATEs after which dropping the roles is retried: a role has dependents, a role is in use, or privileges
+/// were changed concurrently ("tuple concurrently updated").
 const IN_USE: [&str; 3] = ["2BP01", "55006", "XX000"];
 const DROPS_MAX: usize = 5;
 
-/// Creates the roles in one transaction. The login of `slot` gets the password of this verifier.
+/// Creates the roles in one transaction. The login in `slot` gets `verifier` as its password.
 pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: &str) -> Result<(), Error> {
     let group = Ident::of(&tenant.id).quoted();
     let role = |ending| Ident::role(&tenant.id, ending).quoted();
@@ -46,7 +46,8 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
     }
 }
 
-/// A statement that makes the migration role act as the owner role, which then owns the objects that migrations create.
+/// A statement that makes the migration role act as the owner role. The objects that migrations create then belong to
+/// the owner role.
 pub fn acts_as_owner(tenant: &TenantId) -> Statement {
     format!(
         "ALTER ROLE {} SET role = {}",
@@ -72,23 +73,23 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
-            // If no database refers to the roles now, keep the last attempt's list, because the tenants of those
-            // databases may grant privileges to the roles again at any moment.
+            // If no database refers to the roles now, keep the databases that the previous attempt found. Their
+            // tenants may grant privileges to the roles again at any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
-            // Only the last database is safe from new grants, because the roles are dropped in its transaction. So put
-            // a different database last at each attempt.
+            // The roles are dropped in the same transaction that revokes their privileges in the last database. Only
+            // that database is safe from new grants, so put a different database last at each attempt.
             let index = tried % naming.len().max(1);
             naming.rotate_left(index);
         }
         match drop_with_grants(server, &ordered, &naming, tried > 0).await {
-            // Another tenant has granted them something again, or a session still uses one.
+            // Another tenant has again granted something to the roles, or a session still uses one of the roles.
             Err(error) if IN_USE.contains(&error.code()) => {}
             dropped => return dropped.map(|()| roles.len()),
         }
     }
     let named = naming.iter().map(|database| {
-        format!("; database {database} refers to it, so revoke what was granted to it there")
+        format!("; database {database} refers to the role, so revoke the role's privileges there")
     });
     let why = format!("a role is still in use{}", named.collect::<String>());
     Err(Error::retry(IN_USE[0], why))
@@ -148,7 +149,7 @@ pub async fn own_nothing_elsewhere(server: &Server, tenant: &TenantId) -> Result
     }
 }
 
-/// Roles of the tenant, most dependent first.
+/// The tenant's five roles. Each role comes before the roles of which it is a member.
 fn own(tenant: &TenantId) -> Vec<Ident> {
     let mut roles: Vec<Ident> = [RoleSuffix::Mig, RoleSuffix::A, RoleSuffix::B, RoleSuffix::Ddl]
         .into_iter()
@@ -158,7 +159,7 @@ fn own(tenant: &TenantId) -> Vec<Ident> {
     roles
 }
 
-/// The tenant's roles that exist, and are this cluster's.
+/// The tenant's roles that exist and belong to this cluster.
 pub async fn existing(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let query = "SELECT rolname::text FROM pg_roles WHERE (rolname = $1 OR rolname LIKE $2) AND oid IN {our_roles} ORDER BY 1";
     let rows = sqlx::query(server.fill(query))

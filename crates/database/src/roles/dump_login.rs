@@ -1,7 +1,8 @@
 //! The login that dumps one tenant's databases on a shared server.
 //!
-//! It has the privileges of the tenant's own roles, because `pg_read_all_data` would also give access to unrelated
-//! databases. Each agent process sets its own password for it in [`admit`], so only the latest caller can log in.
+//! The login has the privileges of the tenant's own roles. It does not get `pg_read_all_data`, which would also give
+//! access to unrelated databases. Each agent process sets its own password for the login in [`admit`], so only the
+//! process that called that function last can log in.
 
 use super::{create_if_missing, joined};
 use crate::admission;
@@ -11,8 +12,8 @@ use crate::scram::quick_verifier;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Makes the dump login a member of the tenant's roles. That includes the logins, because a large object belongs to the
-/// login that created it.
+/// Makes the dump login a member of the tenant's roles. These roles include the tenant's logins, because a large
+/// object belongs to the login that created it.
 const JOIN: &str = "DO $reeve$ DECLARE one name; BEGIN FOR one IN SELECT rolname FROM pg_roles \
     WHERE rolname ~ '^$tenant(_ddl|_a|_b|_r[ow][0-9a-f]{12})?$' AND oid IN {our_roles} \
         AND oid NOT IN (SELECT roleid FROM pg_auth_members WHERE member = to_regrole('$tenant_dump')::oid) \

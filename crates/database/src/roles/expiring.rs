@@ -22,7 +22,7 @@ pub fn enable(role: &Ident, verifier: &str, until: &str) -> Statement {
     )
 }
 
-/// Takes a role's login away. Open sessions are not affected.
+/// Stops a role from logging in. Open sessions are not affected.
 pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     let name = role.quoted();
     let mut disabled = format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL CONNECTION LIMIT {connection_limit}");
@@ -33,7 +33,7 @@ pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limi
     server.execute_ending_blockers("postgres", &[disabled]).await
 }
 
-/// Takes a role's login away, and ends its sessions.
+/// Stops a role from logging in, and ends its sessions.
 pub async fn disable(server: &Server, role: &Ident, connection_limit: u32) -> Result<(), Error> {
     refuse_logins(server, role, connection_limit).await?;
     for attempt in 1..=POLLS_MAX {

@@ -14,7 +14,7 @@ use crate::server::capabilities::Capability;
 
 /// Enables the role with a new password and logs in. Call [`disable`] afterwards.
 pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
-    // An interrupted attempt may have left its session and its login.
+    // An interrupted attempt may have left a session open and the role enabled.
     disable(server, tenant).await?;
     let password = enable(server, tenant, quick_verifier).await?;
     let session = server.as_migrator(tenant, &password).await;
@@ -24,7 +24,7 @@ pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Er
     session
 }
 
-/// Like [`open`], but the role cannot log in again while the session lasts. For work that may take hours.
+/// Like [`open`], but the role cannot log in again while the session lasts. Use it for work that may take hours.
 pub async fn open_once(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
     let session = open(server, tenant).await?;
     expiring::refuse_logins(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await?;
@@ -76,7 +76,7 @@ async fn enable(
     Ok(password)
 }
 
-/// Takes the migration role's login away, and ends its sessions.
+/// Stops the migration role from logging in, and ends its sessions.
 pub async fn disable(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     expiring::disable(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await
 }

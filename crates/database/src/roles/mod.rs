@@ -14,15 +14,16 @@ use crate::server::{Server, Statement};
 /// The role with which a group's standbys replicate.
 pub const REPLICATOR: &str = "ctl_replicator";
 
-/// A role without privileges. `pg_hba.conf` lets each of its members log in over the socket to the database that has
-/// the member's name; see `backup::side`.
+/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the socket to the database that
+/// has the member's name; see `backup::side`.
 pub(crate) const LOAD_ROLE: &str = "ctl_load";
 
-/// A role without privileges. `pg_hba.conf` lets each of its members log in over the network to the database that has
-/// the member's name. That needs a certificate of the cluster as well as the password; see `online::login`.
+/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the network to the database that
+/// has the member's name. The member needs a certificate of the cluster as well as its password; see `online::login`.
 pub(crate) const MOVE_ROLE: &str = "ctl_move";
 
-/// Lets the dump role log in to a database. On a server that is not shared, it writes nothing if the role already can.
+/// Lets the dump role log in to a database. If the server is not shared and the role can already log in, nothing is
+/// written.
 pub async fn admit_dump(server: &Server, database: &str) -> Result<(), Error> {
     match server.is_shared() {
         true => dump_login::admit(server, database).await,
@@ -59,10 +60,11 @@ pub(crate) fn joined(server: &Server, options: &str) -> String {
     }
 }
 
-/// Statements that give what these roles own in one database to `heir`, a quoted name, and revoke their privileges.
+/// Statements that reassign these roles' objects in one database to `heir`, and revoke the roles' privileges. `heir`
+/// is a quoted role name.
 ///
-/// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server, any that these roles own were not
-/// created by Reeve and must stay untouched. The statements fail in that case.
+/// `REASSIGN OWNED` also transfers databases and tablespaces. On a shared server, the statements fail if one of the
+/// roles owns a database or tablespace. Reeve did not create such an object, and must not touch it.
 pub fn disown(server: &Server, roles: &[String], heir: &str) -> Vec<Statement> {
     let list = |form: fn(&str) -> String| roles.iter().map(|role| form(role)).collect::<Vec<_>>().join(", ");
     let guard = format!(
@@ -87,13 +89,13 @@ pub(crate) fn create_if_missing(role: &str, options: &str) -> String {
     )
 }
 
-/// The setting of each superuser and personal login, as `pg_db_role_setting` has it.
+/// The setting that each superuser and personal login gets, in the format of `pg_db_role_setting`.
 pub const EVERY_STATEMENT: &str = "log_statement=all";
-/// An additional setting for personal logins. `log_statement` misses a statement of the extended protocol that fails
-/// before it runs, and this setting logs it with its error.
+/// An additional setting for personal logins. In the extended protocol, `log_statement` misses a statement that fails
+/// before it runs. This setting logs such a statement with its error.
 pub const FAILED_STATEMENTS: &str = "log_min_error_statement=error";
 
-/// Has PostgreSQL log every statement of a superuser or a personal login.
+/// SQL that makes PostgreSQL log every statement of a superuser or a personal login.
 pub fn log_every_statement(role: &str) -> Vec<Statement> {
     let mut settings = vec![EVERY_STATEMENT];
     settings.extend(Ident::parse_login(role).map(|_| FAILED_STATEMENTS));

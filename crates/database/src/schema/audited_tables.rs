@@ -2,7 +2,7 @@
 //!
 //! pgaudit logs an access to a table if the role named in `pgaudit.role` has the privilege for that access. So a table
 //! is marked by granting privileges to that role. The role cannot log in and has no members, so the grants give no real
-//! access. They are replicated and backed up with the table.
+//! access. The grants are replicated and backed up with the table.
 
 use reeve_schema::Setup;
 use sqlx::{PgConnection, Row};
@@ -19,7 +19,8 @@ const LEDGER: &str = "_reeve.schema_migrations";
 const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
 
-/// Creates the audit role. Call it only when the role is needed, because an agent of release 0.2 reports it as unknown.
+/// Creates the audit role. Call this only when the role is needed, because an agent of release 0.2 reports the role as
+/// unknown.
 ///
 /// The role's name is the same in every cluster, because backups contain it. Clusters on a shared server therefore
 /// share the role, and none of them changes or drops it.
@@ -27,7 +28,7 @@ pub(crate) async fn create_role(server: &Server) -> Result<(), Error> {
     server.in_one_transaction("postgres", &[create_if_missing(AUDIT_ROLE, "NOLOGIN")]).await
 }
 
-/// Call it before [`mark_statement`] runs.
+/// Creates the audit role if the channel lists any audited tables. Call it before [`mark_statement`] runs.
 pub async fn prepare(server: &Server, setup: &Setup) -> Result<(), Error> {
     match patterns(setup).is_empty() {
         true => Ok(()),
@@ -35,7 +36,7 @@ pub async fn prepare(server: &Server, setup: &Setup) -> Result<(), Error> {
     }
 }
 
-/// SQL that marks the channel's tables, for a transaction whose `search_path` is the catalog.
+/// SQL that marks the channel's audited tables. Run it in a transaction whose `search_path` is `pg_catalog`.
 pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
     let lacking = format!(
         "SELECT DISTINCT id FROM ({}) AS m WHERE (SELECT count(DISTINCT privilege_type) FROM pg_class, aclexplode(relacl) \
@@ -51,8 +52,8 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 /// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a pattern was removed
 /// from the list.
 ///
-/// The list describes the channel's newest version. So marks are removed only if `is_newest`, and only then is a
-/// pattern that matches no table an error.
+/// The list describes the channel's newest version, so it may not fit an older schema. If `is_newest` is false, no
+/// mark is removed, and a pattern may match no table. If it is true, such a pattern is an error.
 pub async fn settle(
     server: &Server,
     session: &mut PgConnection,
@@ -111,12 +112,13 @@ async fn warnings(server: &Server, session: &mut PgConnection) -> Result<Vec<Str
         sqlx::query_scalar::<_, bool>("SELECT current_setting('shared_preload_libraries') ~ 'pgaudit'");
     if server.is_shared() {
         warnings.push(format!(
-            "Reeve records no read or write of audited tables on an external server; the provider's log has them if \
-             it runs pgaudit with pgaudit.role = '{AUDIT_ROLE}'"
+            "Reeve records no read or write of audited tables on an external server; the provider's log records \
+             them if the server runs pgaudit with pgaudit.role = '{AUDIT_ROLE}'"
         ));
     } else if !is_loaded.fetch_one(server).await? {
         warnings.push(
-            "no read or write is audited, because this server runs without pgaudit; install it".to_owned(),
+            "no read or write is audited, because this server runs without pgaudit; install pgaudit"
+                .to_owned(),
         );
     }
     let unseen = run(session, UNSEEN).await?;

@@ -1,4 +1,5 @@
-//! Works out which of its channel's migrations an imported database has, and records them in its ledger.
+//! Works out which of the channel's migrations are already applied in an imported database, and records them in the
+//! database's ledger.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,9 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Determines which migrations the dump has. A version given in `order` takes precedence. Otherwise it uses Reeve's
-/// ledger and the migration tool's history table in the dump. It changes nothing, and needs no other table's rows.
+/// Determines which migrations the dump has. A version given in `order` takes precedence. Otherwise this function
+/// reads two tables of the dump: Reeve's ledger and the migration tool's history table. It changes nothing, and needs
+/// no other table's rows.
 pub(crate) async fn read<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,
@@ -30,7 +32,7 @@ pub(crate) async fn read<'a>(
 ) -> Result<Found<'a>, Error> {
     let newest = channel.versions.len() as u32;
     let beyond =
-        |version| unknown(format!("it would be at version {version}, and the channel's newest is {newest}"));
+        |version| unknown(format!("it would be at version {version}, but the channel's newest is {newest}"));
     if let Some(version) = order.schema_version {
         return match version <= newest {
             true => Ok(Found::Files { versions: (1..=version).collect(), repeatables: Vec::new() }),
@@ -59,7 +61,7 @@ pub(crate) async fn read<'a>(
         }
         None => (own, Found::Ledger(ledger)),
         Some((versions, repeatables)) => match own.0.difference(&versions).next() {
-            // The database was exported from Reeve, and its tool has migrated it since.
+            // The database was exported from Reeve, and the migration tool has applied more versions since then.
             None => (Versions(versions.clone()), Found::Files { versions, repeatables }),
             Some(version) => {
                 return Err(unknown(format!(
@@ -73,8 +75,8 @@ pub(crate) async fn read<'a>(
     if !order.allow_gaps && !has.later().is_empty() {
         let missing = &channel.versions[has.version() as usize].name;
         let why = format!(
-            "the dump lacks {missing} and has later migrations, which this cluster's version cannot record; finish \
-             the upgrade, or apply that migration to the source"
+            "the dump lacks {missing} but has later migrations, and this cluster's version cannot record such a gap; \
+             finish the cluster's upgrade, or apply the missing migration to the source"
         );
         return Err(Error::permanent("SCHEMA_UNKNOWN", why));
     }
@@ -101,8 +103,8 @@ pub async fn record(
     Ok(())
 }
 
-/// The versions and the repeatable files that the tool has recorded. `None` if the dump has no table of the tool's,
-/// or if that table is ambiguous and Reeve's ledger can be used instead.
+/// The versions and the repeatable files that the migration tool has recorded. `None` if the dump lacks the tool's
+/// history table. Also `None` if that table is ambiguous and Reeve's ledger can be used instead.
 async fn read_histories<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,
@@ -163,8 +165,8 @@ async fn history(session: &mut PgConnection, setup: &Setup) -> Result<Option<Vec
 
 fn unknown(why: impl std::fmt::Display) -> Error {
     let message = format!(
-        "cannot tell which migrations the dump has: {why}. If it has exactly the channel's versions up to some \
-         version, name that version with --schema-version"
+        "cannot tell which migrations the dump has: {why}. If it has all of the channel's migrations up to some \
+         version and no others, name that version with --schema-version"
     );
     Error::permanent("SCHEMA_UNKNOWN", message)
 }

@@ -17,8 +17,8 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.migration_progress (vers
     index_table oid, old_indexes oid[])";
 pub(super) const DELETE: &str = "DELETE FROM _reeve.migration_progress";
 
-/// The indexes that the running statement has added, and whether each is valid. For `REINDEX`, only its invalid copies
-/// are listed.
+/// Lists the indexes that the running statement has added, and whether each is valid. For `REINDEX`, it lists only the
+/// invalid copies that the statement made.
 const NEW_INDEXES: &str = "
     SELECT pg_catalog.format('%s.%I', c.relnamespace::regnamespace, c.relname), i.indisvalid
     FROM _reeve.migration_progress p, pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid
@@ -27,14 +27,14 @@ const NEW_INDEXES: &str = "
         ELSE NOT i.indisvalid AND c.relname ~ '_cc(new|old)[0-9]*$' AND pg_catalog.has_schema_privilege(c.relnamespace, 'USAGE')
     END";
 
-/// The unit that was started outside a transaction and is not known to have ended.
+/// The kind of unit that was started outside a transaction and may not have finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Running {
     Nothing,
     CreateIndex,
     DropIndex,
     Reindex,
-    /// It may have committed part of its work.
+    /// A statement of some other kind, which may have committed part of its work.
     Unknown,
 }
 
@@ -45,16 +45,16 @@ pub struct Checkpoint {
     pub version: u32,
     pub down: bool,
     pub path: String,
-    /// When the file started, since the Unix epoch; 0 until the checkpoint is read from the table.
+    /// When the file started, in milliseconds since the Unix epoch. 0 until the checkpoint is read from the table.
     pub started_ms: i64,
-    /// Units that are committed.
+    /// The number of committed units.
     pub done: usize,
     /// A hash of the committed units' SQL. It shows whether a corrected file still begins with those units.
     pub(super) done_hash: String,
-    /// A committed unit did more than change a setting.
+    /// Whether any committed unit did more than change a setting.
     pub(super) has_effects: bool,
     pub running: Running,
-    /// What `done_hash` becomes when the running unit has ended.
+    /// The value that `done_hash` will have once the running unit finishes.
     pub(super) running_hash: String,
 }
 
@@ -124,7 +124,7 @@ impl Checkpoint {
         }
     }
 
-    /// SQL that starts the record of a file.
+    /// SQL that inserts a file's first checkpoint.
     pub fn insert(&self) -> String {
         format!(
             "{CREATE}; {DELETE}; INSERT INTO _reeve.migration_progress \
@@ -148,7 +148,7 @@ impl Checkpoint {
         )
     }
 
-    /// Notes that a unit is about to run outside a transaction, and returns the SQL that saves the note.
+    /// Marks a unit as running before it starts outside a transaction. Returns the SQL that saves this checkpoint.
     pub fn start(&mut self, unit: &Unit<'_>, interruption: &Interruption) -> String {
         self.running_hash = chain(&self.done_hash, unit);
         let indexes = "old_indexes = ARRAY(SELECT indexrelid FROM pg_catalog.pg_index WHERE";

@@ -12,16 +12,17 @@ use crate::error::Error;
 use crate::redact;
 use crate::server::capabilities::Capability;
 
-/// SQLSTATE classes for connections, resources and shutdowns. The file is not at fault, and the general message gives
-/// the remedy.
+/// SQLSTATE classes for connections, resources and shutdowns. The file is not at fault in these errors, so they keep
+/// the general message of `Error::from`, which gives the remedy.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
 /// "Object in use" is normally transient. In a migration, the file's own transaction uses the object, so a retry would
 /// fail in the same way.
 const IN_USE: &str = "55006";
-/// Classes whose DETAIL and HINT name objects. Others list a row's values.
+/// SQLSTATE classes in which DETAIL and HINT name objects. In other classes, these fields may list a row's values.
 const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
 
-/// Describes the failure of a statement, or of the file's commit. It may roll the session's transaction back.
+/// Describes the failure of a statement, or of the file's commit. This function may roll back the session's
+/// transaction.
 pub(super) async fn describe(
     session: &mut PgConnection,
     error: sqlx::Error,
@@ -77,9 +78,11 @@ fn copy_row(context: &str) -> Option<usize> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// The message with unknown names redacted. The file's own words count as known. If that leaves something redacted, the
-/// catalog's names are added. The transaction is rolled back before that, because the file may have created objects
-/// whose names contain row data.
+/// The error's message, with unknown names redacted.
+///
+/// At first, only the words in the file count as known. If anything is redacted, the names in the catalog are allowed
+/// too. The transaction is rolled back before the catalog is read, because the file may have created objects whose
+/// names contain row data.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);
@@ -91,7 +94,7 @@ async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, fil
         shown = message(refusal, &source, &known);
     }
     if shown.contains(WITHHELD) {
-        shown.push_str("; `reeve tenant errors` shows it in full");
+        shown.push_str("; `reeve tenant errors` shows the message in full");
     }
     shown
 }

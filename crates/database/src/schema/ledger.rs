@@ -15,7 +15,7 @@ pub(super) const CREATE: &str = "CREATE TABLE IF NOT EXISTS _reeve.schema_migrat
     name text NOT NULL, checksum text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), \
     PRIMARY KEY (kind, number))";
 const SELECT: &str = "SELECT kind, number, name, checksum FROM _reeve.schema_migrations ORDER BY number";
-/// The kind of the row that exists while a file runs outside a transaction.
+/// The `kind` of a temporary row, which exists while a file runs outside a transaction.
 const STARTED: &str = "started";
 
 /// The numbers of the versions that a database has.
@@ -23,7 +23,7 @@ const STARTED: &str = "started";
 pub struct Versions(pub(crate) BTreeSet<u32>);
 
 impl Versions {
-    /// The highest version up to which none is missing.
+    /// The last applied version before the first gap.
     pub fn version(&self) -> u32 {
         (1..).take_while(|number| self.0.contains(number)).count() as u32
     }
@@ -43,7 +43,7 @@ impl Versions {
     }
 }
 
-/// What had been applied when the table was read.
+/// The rows of the ledger table at the time it was read.
 pub struct Ledger {
     entries: Vec<Entry>,
 }
@@ -98,7 +98,7 @@ impl Ledger {
         Ok(Versions(self.places(versions)?.into_keys().collect()))
     }
 
-    /// SQL that gives each version's row its number in the channel. `None` if all rows already have it.
+    /// SQL that renumbers the versions' rows to match the channel. `None` if all numbers already match.
     pub fn renumber(&self, versions: &[Migration]) -> Result<Option<String>, Error> {
         let places = self.places(versions)?.into_iter();
         let moved = places.filter(|(number, entry)| *number as i32 != entry.number);
@@ -114,8 +114,10 @@ impl Ledger {
         }))
     }
 
-    /// SQL that brings the ledger and the tool's history table in line with versions that were renumbered, renamed or
-    /// repaired. Empty if none was. A database that began as a dump has no history table yet, and gets a complete one.
+    /// SQL that updates the ledger and the migration tool's history table after versions were renumbered, renamed or
+    /// repaired. Empty if there is nothing to update.
+    ///
+    /// A database that was created from a dump has no history table yet. The SQL then creates and fills that table.
     pub async fn catch_up(
         &self,
         session: &mut PgConnection,
@@ -160,8 +162,8 @@ impl Ledger {
         Ok(places)
     }
 
-    /// Whether a seed or repeatable file still has to run. Only a repeatable file runs again after a change, and a
-    /// callback always does.
+    /// Whether a seed or repeatable file still has to run. A seed runs once, a repeatable file runs again after each
+    /// change, and a callback runs every time.
     pub fn is_pending(&self, migration: &Migration) -> Result<bool, Error> {
         let runs = || self.of(kind_name(migration.kind)).filter(|run| run.name == migration.name);
         let is_same = |run: &Entry| migration.file.matches(&run.checksum);
@@ -226,7 +228,7 @@ pub(super) fn record_start(migration: &Migration) -> String {
     insert(STARTED, &migration.file.path, migration)
 }
 
-/// SQL that records a file as applied. A version must be the first that the database lacks.
+/// SQL that records a file as applied. If the file is a version, it must be the first version that the database lacks.
 pub fn record_applied(migration: &Migration) -> String {
     format!(
         "DELETE FROM _reeve.schema_migrations WHERE kind = '{STARTED}'; {}",
@@ -234,15 +236,16 @@ pub fn record_applied(migration: &Migration) -> String {
     )
 }
 
-/// SQL that removes a version that was rolled back. Its down script may have dropped what repeatable files made, so
-/// they all become pending.
+/// SQL that removes the row of a version that was rolled back. The down script may have dropped objects that
+/// repeatable files created, so all repeatable files become pending again.
 pub(super) fn remove(version: u32) -> String {
     format!(
         "DELETE FROM _reeve.schema_migrations WHERE kind = 'repeatable' OR (kind = 'version' AND number = {version})"
     )
 }
 
-/// SQL that sets a version's time to when its file started, as for a file that runs in one transaction.
+/// SQL that sets a version's `applied_at` to the time when its file started. A file that runs in one transaction gets
+/// its start time anyway.
 pub(super) fn backdate(version: u32) -> String {
     format!(
         "UPDATE _reeve.schema_migrations SET applied_at = p.started_at FROM _reeve.migration_progress p \
@@ -250,7 +253,7 @@ pub(super) fn backdate(version: u32) -> String {
     )
 }
 
-/// The database's version, and when its file started, in milliseconds since the Unix epoch.
+/// The database's version, and the time when that version's file started, in milliseconds since the Unix epoch.
 pub async fn newest(session: &mut PgConnection) -> Result<(u32, Option<i64>), Error> {
     let newest = sqlx::raw_sql(
         "SELECT number, floor(extract(epoch FROM applied_at) * 1000)::bigint FROM \
@@ -263,7 +266,7 @@ pub async fn newest(session: &mut PgConnection) -> Result<(u32, Option<i64>), Er
     }
 }
 
-/// The row gets the lowest free number of its kind.
+/// SQL that inserts a row, with the lowest number that is free among the rows of this `kind`.
 fn insert(kind: &str, name: &str, migration: &Migration) -> String {
     format!(
         "INSERT INTO _reeve.schema_migrations (kind, number, name, checksum) \
@@ -274,7 +277,8 @@ fn insert(kind: &str, name: &str, migration: &Migration) -> String {
     )
 }
 
-/// The E prefix makes the literal mean the same whatever a file did to standard_conforming_strings.
+/// A string literal with the `E` prefix, so that it means the same even if a file changed
+/// `standard_conforming_strings`.
 pub(super) fn text(text: &str) -> String {
     format!("E{}", literal(&text.replace('\\', "\\\\")))
 }

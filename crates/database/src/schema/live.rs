@@ -1,6 +1,7 @@
 //! Applies one file to a database that is in use. Lock waits are short, and no statement takes effect twice.
 //!
-//! A file that fits into one transaction is retried as a whole. Any other runs unit by unit, with a checkpoint after each.
+//! A file that fits into one transaction is retried as a whole. Any other file runs unit by unit, with a checkpoint
+//! after each unit. A unit is a single statement or a `BEGIN ... COMMIT` block.
 
 use std::time::Duration;
 
@@ -21,9 +22,9 @@ pub struct Change<'a> {
     pub migration: &'a Migration,
     /// The migration's number; 0 for a repeatable file.
     pub version: u32,
-    /// Set to roll the migration back: its down script, and the version before it.
+    /// `Some` for a rollback. Holds the migration's down script and the previous version.
     pub down: Option<(&'a Script, Option<&'a Migration>)>,
-    /// This is the last version to apply, so the tenant's login must be able to use the result.
+    /// Whether this is the last version to apply. If so, the tenant's login must be able to use the resulting schema.
     pub is_last: bool,
 }
 
@@ -51,7 +52,7 @@ pub struct LiveRunner<'a> {
 }
 
 impl LiveRunner<'_> {
-    /// Cleans up after an interrupted file, and returns its checkpoint if anything of it remains.
+    /// Cleans up after an interrupted file. Returns the file's checkpoint if the file may still be partly applied.
     pub async fn recover(&mut self) -> Result<Option<Checkpoint>, Error> {
         let Some(mut checkpoint) = Checkpoint::read(self.runner.session).await? else {
             return Ok(None);
@@ -74,7 +75,7 @@ impl LiveRunner<'_> {
         Ok(None)
     }
 
-    /// The checkpoint as it is, without cleaning up.
+    /// Reads the checkpoint, without the cleanup that [`LiveRunner::recover`] does.
     pub async fn checkpoint(&mut self) -> Result<Option<Checkpoint>, Error> {
         Checkpoint::read(self.runner.session).await
     }
@@ -119,7 +120,8 @@ impl LiveRunner<'_> {
         checkpoint.running != Running::Unknown && checkpoint.fits(&change.script().units())
     }
 
-    /// Resumes at the unit that did not finish, or at the start if the units before it have been replaced.
+    /// Resumes at the unit that did not finish. If the file no longer begins with the committed units, starts again
+    /// from the first unit.
     pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
         let units = change.script().units();
         self.reset().await?;
@@ -231,8 +233,9 @@ impl LiveRunner<'_> {
         let was_dropping = checkpoint.running == Running::DropIndex;
         let interruption = statement.interruption();
         self.execute(&checkpoint.start(unit, &interruption)).await?;
-        // Use the long lock timeout. A concurrent index statement blocks no other session while it waits. Any unknown
-        // statement could be left half-applied by a timeout.
+        // Use the long lock timeout in two cases. A concurrent index statement can afford to wait, because it blocks
+        // no other session meanwhile. An unknown statement has to wait, because a timeout could leave it
+        // half-applied.
         let waits_long = interruption != Interruption::Harmless;
         if waits_long {
             self.wait_long(true).await?;
@@ -287,7 +290,8 @@ impl LiveRunner<'_> {
         Ok(())
     }
 
-    /// Privileges are granted in the same transaction, so that the tenant's login never sees an object it cannot use.
+    /// Records the change, grants privileges and commits. The grants are in the same transaction, so that the tenant's
+    /// login never sees an object that it cannot use.
     async fn record_and_commit(
         &mut self,
         change: &Change<'_>,
@@ -346,7 +350,8 @@ impl LiveRunner<'_> {
         self.locks.wait_after(error, began).await
     }
 
-    /// Switches `lock_timeout` between the short timeout and the total retry time, unless the file has set its own.
+    /// Switches `lock_timeout` between the short timeout and the total retry time, unless the file has set its own
+    /// timeout.
     async fn wait_long(&mut self, is_long: bool) -> Result<(), Error> {
         let short = self.locks.limits.timeout.as_millis();
         let long = self.locks.limits.retry_for.as_millis().max(short);

@@ -9,14 +9,14 @@ use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::server::Server;
 
-/// A lock timeout, a deadlock, a serialization failure.
+/// The SQLSTATEs of a lock timeout, a deadlock and a serialization failure.
 const CONFLICTS: [&str; 3] = ["55P03", "40P01", "40001"];
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The number of tries after which a blocking autovacuum is cancelled.
 const TRIES_BEFORE_CANCEL: u32 = 3;
 
-/// Cancels autovacuum. PostgreSQL does so itself only for a session that has waited `deadlock_timeout`, and a
-/// migration's lock timeout is shorter.
+/// Cancels autovacuum. PostgreSQL itself cancels autovacuum only after it has blocked a session for
+/// `deadlock_timeout`. A migration never waits that long, because its lock timeout is shorter.
 const CANCEL_AUTOVACUUM: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
     WHERE datname = $1 AND backend_type = 'autovacuum worker' AND query NOT LIKE '%(to prevent wraparound)'";
 const OLDEST_TRANSACTION: &str = "SELECT format('process %s (%s, open for %s s)', pid, \
@@ -41,7 +41,7 @@ pub struct LockRetry<'a> {
     /// Called with a description of what the migration waits for, and with an empty text when the wait ends.
     report: &'a (dyn Fn(&str) + Sync),
     backoff: Backoff,
-    /// When the current transaction first failed, and how often it has.
+    /// When the current transaction first failed, and how many times it has failed.
     waiting: Option<(Instant, u32)>,
     /// The number of retries across all transactions.
     pub retries: u32,
@@ -65,7 +65,7 @@ impl<'a> LockRetry<'a> {
         }
     }
 
-    /// Returns when the next try is due. Fails with `error` if it is not about locks, or if the time is used up.
+    /// Waits until the next try is due. Fails if `error` is not a lock conflict, or if the retry time is used up.
     pub(crate) async fn wait_after(&mut self, error: Error, tried_since: Instant) -> Result<(), Error> {
         if !CONFLICTS.contains(&error.code()) {
             return Err(error);

@@ -1,7 +1,7 @@
 //! Applies a channel's migration files to a tenant's database.
 //!
-//! Files run in a session of the tenant's migration role, never in a superuser session: `SET ROLE` is not a sandbox,
-//! because a trigger may `RESET ROLE`.
+//! Files run in a session of the tenant's migration role. A superuser session with `SET ROLE` would not be safe,
+//! because a trigger could run `RESET ROLE`.
 
 pub mod audited_tables;
 pub mod baseline;
@@ -30,7 +30,7 @@ use reeve_schema::{Layout, Migration, Setup, callbacks};
 pub struct Channel {
     pub layout: Layout,
     pub setup: Setup,
-    /// Flyway's callbacks that run before the first version of a migration.
+    /// Flyway's callbacks that run at the start of a migration, before any version is applied.
     pub start_callbacks: Vec<Migration>,
     pub versions: Vec<Migration>,
     pub baseline: Option<Baseline>,
@@ -41,16 +41,16 @@ pub struct Channel {
     pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
     /// Runs in a new database before everything else.
     pub bootstrap: Option<Migration>,
-    /// Patterns of the objects that drift checks leave out.
+    /// Name patterns for the objects that drift checks ignore.
     pub drift_ignore: Vec<String>,
-    /// Set if the migrations are code. The versions then hold no SQL.
+    /// `Some` if the migrations are program code rather than SQL files. The versions then hold no SQL.
     pub templates: Option<templates::Templates>,
     /// The objects that each version builds, cached when a drift check needs them.
     pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
 }
 
 impl Channel {
-    /// The team's name for a version, or its number if the channel has no such version.
+    /// The name of a version, or its number if the channel has no such version.
     pub fn label(&self, version: u32) -> String {
         let found = (version as usize).checked_sub(1).and_then(|index| self.versions.get(index));
         found.map_or(version.to_string(), |found| found.name.clone())
@@ -64,7 +64,7 @@ impl Channel {
         }
     }
 
-    /// Whether its files may give the application privileges that differ from the automatic ones.
+    /// Whether the channel's files may leave the application with different privileges than Reeve grants automatically.
     pub fn states_privileges(&self) -> bool {
         let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
         let files = self.versions.iter().chain(&self.repeatables).chain(&self.bootstrap).chain(dumps);
@@ -78,8 +78,8 @@ impl Channel {
             })
     }
 
-    /// Prepares the files to run: arranges the callbacks, and tolerates a failed `CREATE SCHEMA` for a schema
-    /// that the agent creates.
+    /// Prepares the files to run. It puts Flyway's callbacks where they are due, and makes a file's `CREATE SCHEMA`
+    /// optional if the agent creates that schema first.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // Prepare the baseline like any other version.

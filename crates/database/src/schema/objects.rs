@@ -12,7 +12,7 @@ const OBJECTS: &str = include_str!("objects.sql");
 /// Casts and parentheses that are ignored in expressions, because a dump and restore moves them around.
 const NOISE: [&str; 5] = ["::character varying", "::text[]", "::text", "(", ")"];
 
-/// What the files of one version build.
+/// The objects that a database should have at one version, according to the channel's files.
 #[derive(Debug)]
 pub struct Expected {
     pub objects: Objects,
@@ -22,13 +22,13 @@ pub struct Expected {
     pub of_seeds: BTreeSet<String>,
 }
 
-/// By kind and name, such as `column public.visits.note`.
+/// A database's objects, keyed by kind and name, such as `column public.visits.note`.
 #[derive(Debug, Default)]
 pub struct Objects(BTreeMap<String, Object>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Object {
-    /// The table or schema that it belongs to.
+    /// The table or schema that the object belongs to.
     parent: String,
     definition: String,
 }
@@ -48,7 +48,7 @@ impl Objects {
         Ok(Objects(objects.collect()))
     }
 
-    /// The names of the objects that are not the same in both.
+    /// The names of the objects that differ between `self` and `other`, or that only one of them has.
     pub fn unequal(&self, other: &Objects) -> BTreeSet<String> {
         let names = self.0.keys().chain(other.0.keys());
         names.filter(|name| self.0.get(*name) != other.0.get(*name)).cloned().collect()
@@ -66,7 +66,8 @@ impl Objects {
         self.unequal(expected).difference(ignored).filter_map(line).collect()
     }
 
-    /// The objects that a pattern matches, with or without their kind, and the objects that belong to them.
+    /// The objects that match one of the patterns, and their children, such as a table's columns. A pattern may omit
+    /// the object's kind.
     pub fn matching(&self, patterns: &[String]) -> impl Iterator<Item = String> {
         let is_named = move |name: &String| {
             let name = name.replace('"', "");
@@ -85,7 +86,7 @@ impl Objects {
     }
 }
 
-/// A `*` stands for any text.
+/// A `*` in the pattern matches any text.
 fn matches(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('*');
     let rest = text.strip_prefix(parts.next().unwrap_or_default());

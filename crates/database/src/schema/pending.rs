@@ -1,4 +1,5 @@
-//! Chooses the files that take a new database to a version: the channel's baseline if it can be used, then the rest.
+//! Chooses the files that take a new database to a version. The channel's baseline comes first if it can be used, and
+//! the remaining versions follow.
 
 use reeve_schema::Migration;
 
@@ -27,7 +28,7 @@ pub fn up_to<'a>(channel: &'a Channel, applied: &Versions, target: u32) -> Vec<P
     first.into_iter().chain(rest.filter_map(|number| version(channel, number))).collect()
 }
 
-/// One version's own file.
+/// The file of one version. The baseline is not considered.
 pub fn version(channel: &Channel, number: u32) -> Option<Pending<'_>> {
     let migration = channel.versions.get((number as usize).checked_sub(1)?)?;
     Some(Pending { migration, ledger_rows: ledger::record_versions(&channel.versions, &[number].into()) })

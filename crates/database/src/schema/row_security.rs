@@ -1,11 +1,12 @@
 //! Lets a migration's statement see every row of a table on which row-level security is forced.
 //!
 //! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. The statement
-//! is then repeated as the migration login, which has `BYPASSRLS` while it is enabled. The owner role never gets that
-//! attribute, because its views and `SECURITY DEFINER` functions would then bypass policies for the application too.
+//! is then repeated as the migration role, which has `BYPASSRLS` for as long as the role is enabled. The owner role
+//! never gets `BYPASSRLS`, because its views and `SECURITY DEFINER` functions would then bypass policies for the
+//! application too.
 //!
-//! If the account cannot grant that attribute, `FORCE ROW LEVEL SECURITY` is turned off for that one statement, inside
-//! the file's transaction. That locks the tables until the transaction ends.
+//! If the account cannot grant `BYPASSRLS`, `FORCE ROW LEVEL SECURITY` is turned off for that one statement, inside
+//! the file's transaction. Turning it off locks the tables until the transaction ends.
 
 use reeve_schema::Statement;
 use sqlx::Row;
@@ -21,10 +22,11 @@ const CALLS: [&str; 3] = ["do", "call", "select"];
 const OTHER_READERS: [&str; 10] =
     ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
-/// Fails in place of a block that would force row-level security on a table and then write to it. PostgreSQL's own
-/// error cannot be triggered in advance, because the table does not force row-level security yet.
+/// Raises an error. It runs instead of a block that would force row-level security on a table and then write to that
+/// table. PostgreSQL's own error cannot be triggered in advance, because the table does not force row-level security
+/// yet.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
-/// Runs instead of a statement that needs `BYPASSRLS`, and fails, if the migration role lacks that attribute.
+/// Raises an error. It runs instead of a statement that needs `BYPASSRLS` if the migration role lacks that attribute.
 const REFUSE_BYPASS: &str = "DO $$ BEGIN RAISE feature_not_supported USING COLUMN = 'reeve_bypass'; END $$";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
@@ -41,8 +43,8 @@ pub(super) struct RowSecurity {
 }
 
 struct Facts {
-    /// False if the file has switched roles, or sets a value that a policy may read. The file may then rely on the
-    /// policy to select rows, and bypassing the policy would change too many.
+    /// False if the file has switched roles, or has set a value that a policy may read. The file may then rely on the
+    /// policy to select rows, and without the policy the statement would change too many rows.
     may_bypass: bool,
     catches_errors: bool,
     /// A table with forced row security that the statement may reach.
@@ -55,10 +57,10 @@ struct Facts {
     table_as_stored: Option<String>,
     /// Whether the statement itself may force row security on a table, and then use that table.
     forces_meanwhile: bool,
-    /// `Some` if `forces_meanwhile` holds and the statement also writes rows. The value is whether it may reach the
-    /// table as the table's owner.
+    /// `Some` if `forces_meanwhile` is true and the statement also writes rows. The value is true if the statement may
+    /// access the table as the table's owner.
     writes_meanwhile_as_owner: Option<bool>,
-    /// The OIDs of all tables with forced row security that it may reach, as the text of an array.
+    /// The OIDs of all tables with forced row security that the statement may reach, as the text of an array.
     tables: String,
 }
 
@@ -102,8 +104,8 @@ impl Runner<'_> {
                     || statement.creates_table_from_query()))
         {
             let facts = self.facts(statement).await?;
-            // Normally the statement is just tried, and repeated after a row security error. That does not work if it
-            // may commit before the error, or catch the error.
+            // Normally the runner just tries the statement, and repeats it after a row security error. That does not
+            // work if the statement may commit before the error, or may catch the error.
             let hides_error = may_commit || facts.catches_errors;
             let unnoticed = facts.table.filter(|_| hides_error);
             let only_refreshes = statement.sql.to_ascii_lowercase().contains("materialized");
@@ -199,7 +201,7 @@ impl Runner<'_> {
     ) -> sqlx::Result<()> {
         self.execute(before).await?;
         let sent = self.send_as_written(statement).await;
-        // In a failed transaction this fails too, and the rollback undoes `before`.
+        // If the statement has aborted the transaction, `after` fails too. The rollback then undoes `before`.
         sent.and(self.execute(after).await)
     }
 

@@ -1,8 +1,8 @@
 //! Runs migration files statement by statement, as psql does.
 //!
-//! A file runs in one transaction together with its ledger row where PostgreSQL allows that. A statement that turns out
-//! to need a commit before it (it uses a new enum value, for example) gets one, and the rest of the file runs without a
-//! transaction, unless the file depends on being one transaction.
+//! Where PostgreSQL allows it, a file runs in one transaction, which also writes the file's ledger row. A statement
+//! may turn out to need a commit first, for example because it uses a new enum value. The runner then commits, and
+//! runs the rest of the file without a transaction. If the file must be atomic, the statement fails instead.
 
 use std::time::Instant;
 
@@ -19,10 +19,10 @@ use crate::identifiers::{Ident, RoleSuffix, tenants_own};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// SQLSTATEs that a statement raises only inside a transaction block: it cannot run in one, it commits, it uses a new
-/// enum value, or its table has pending trigger events.
+/// SQLSTATEs that a statement raises only inside a transaction block. They mean that the statement cannot run in a
+/// transaction, tries to commit, uses a new enum value, or changes a table with pending trigger events.
 pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
-/// An undefined table, column, function, type or schema.
+/// The SQLSTATEs for an undefined table, column, function, type or schema.
 pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
 const COPY_MESSAGE_BYTES: usize = 1 << 20;
 
@@ -35,12 +35,12 @@ pub struct Runner<'a> {
     /// Whether the migration role has `BYPASSRLS`.
     pub(super) can_bypass: bool,
     pub created: Created,
-    /// Switches to the role that owns the tenant's objects, and to the channel's `search_path`.
+    /// SQL that switches to the role that owns the tenant's objects, and sets the channel's `search_path`.
     pub set_role: String,
     /// If set, a file's commit waits neither for the disk nor for standbys. The caller must then make a later,
     /// synchronous commit in this session, which also makes the earlier commits durable.
     pub defers_flush: bool,
-    /// Whether nothing of the current file has been committed.
+    /// True while the current file runs in a single transaction, so that none of its statements is committed yet.
     in_transaction: bool,
 }
 
@@ -89,7 +89,7 @@ impl<'a> Runner<'a> {
         self.apply_and_record(migration, ledger::record_applied(migration)).await
     }
 
-    /// Runs a file, and with it the SQL that records it in the ledger.
+    /// Runs a file, and then `ledger_rows`, the SQL that records the file in the ledger.
     pub(crate) async fn apply_and_record(
         &mut self,
         migration: &Migration,
@@ -105,7 +105,8 @@ impl<'a> Runner<'a> {
         self.execute_for(&migration.file, start).await?;
 
         let statements = &migration.up.statements;
-        // Use no savepoints of our own if the file has any: releasing ours would also release the file's.
+        // If the file uses savepoints, the runner sets none. Releasing the runner's savepoint would also release the
+        // file's savepoints.
         let has_savepoints = statements.iter().any(|one| starts_with(one, "SAVEPOINT"));
         for statement in statements {
             // SET TRANSACTION is refused inside a savepoint.
@@ -137,8 +138,8 @@ impl<'a> Runner<'a> {
         self.reset().await
     }
 
-    /// Like [`Runner::apply`], for a file written for a later version than the database has. If it fails on an object
-    /// that does not exist yet, nothing of it is kept, and the reason is returned.
+    /// Like [`Runner::apply`], for a file that was written for a later version than the database has. If the file
+    /// needs an object that does not exist yet, the file is rolled back, and the error is returned as `Some`.
     pub async fn apply_if_possible(&mut self, migration: &Migration) -> Result<Option<Error>, Error> {
         match self.apply(migration).await {
             Err(error) if self.in_transaction && UNDEFINED.contains(&error.code()) => {
@@ -219,7 +220,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Uses the simple query protocol only: `DISCARD ALL` would invalidate cached prepared statements.
+    /// Runs SQL with the simple query protocol, because `DISCARD ALL` would invalidate cached prepared statements.
     pub async fn execute(&mut self, sql: String) -> sqlx::Result<()> {
         let query = sqlx::raw_sql(tenants_own(sql));
         query.execute(&mut *self.session).await.map(drop)

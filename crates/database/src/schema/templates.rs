@@ -1,4 +1,5 @@
-//! Reads a channel whose migrations are code. A new database is loaded from the template's dump at its version.
+//! Reads a channel whose migrations are program code rather than SQL files. A new database in such a channel is loaded
+//! from a dump of the template, taken at the wanted version.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ impl Templates {
     }
 }
 
-/// Builds the channel. Each version gets a placeholder file without SQL. The checksums in a database's ledger are
-/// therefore the same whichever dumps the registry still keeps.
+/// Builds the channel. Each version gets a placeholder file without SQL. A database's ledger records the checksums of
+/// these placeholders, so the ledger does not depend on which dumps the registry still keeps.
 pub fn parse(
     listing: &SchemaChannel,
     unpack: impl Fn(&SchemaFile) -> Result<File, Error>,
@@ -48,8 +49,8 @@ pub fn parse(
     Ok(channel(versions, dumps))
 }
 
-/// A channel for building an empty database at `version`: the same versions, with that version's dump as the baseline.
-/// `None` if the channel's own files can build it.
+/// A channel for building an empty database at `version`. It has the same versions as `from`, and uses the dump of
+/// `version` as its baseline. `None` if the files of `from` can build the database.
 pub fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> {
     let Some(Templates(dumps)) = from.templates.as_ref().filter(|_| version > 0) else {
         return Ok(None);

@@ -24,10 +24,10 @@ use crate::marks;
 const SHARED: &str = "postgres";
 const IDLE_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// An idle session should respond at once.
+/// How long to wait for a ping or a reset. It is short, because an idle session should respond at once.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The idle sessions, each with the time it became idle, and how many there may be.
+/// The idle sessions, each with the time when it became idle. The second field is the pool's capacity.
 pub(crate) struct AdminPool<S = PgConnection>(Mutex<Vec<(Instant, S)>>, usize);
 
 impl<S> AdminPool<S> {
@@ -73,8 +73,8 @@ impl Server {
         self.admin_pool.close_all();
     }
 
-    /// An admin session, possibly reused. Call `release` after success. Dropping it closes it and ends its running
-    /// work.
+    /// Returns an admin session, which may come from the pool. Call `release` after using it successfully. If the
+    /// session is dropped instead, it is closed and its running work ends.
     pub async fn acquire(&self, database: &str) -> sqlx::Result<PgConnection> {
         self.refuse_if_lost()?;
         let admin_pool = match database {
@@ -90,7 +90,7 @@ impl Server {
             self.admin_pool.close_all();
         }
         match database {
-            // Mark the session with no operation id, because it is pooled and outlives the current operation.
+            // Give the session an empty operation id, because a pooled session outlives the current operation.
             SHARED => marks::for_operation("", self.open(database)).await,
             _ => self.open(database).await,
         }
@@ -101,8 +101,8 @@ impl Server {
         if database != SHARED {
             return;
         }
-        // Reset settings for the next user. This also replaces the last statement, which may hold a password verifier,
-        // in `pg_stat_activity`.
+        // Reset settings for the next user. `RESET ALL` also replaces the last statement that `pg_stat_activity`
+        // shows, which may contain a password verifier.
         let reset = tokio::time::timeout(RESPONSE_TIMEOUT, session.execute("RESET ALL")).await;
         if matches!(reset, Ok(Ok(_))) {
             self.admin_pool.add(session, Instant::now());
@@ -110,8 +110,8 @@ impl Server {
     }
 }
 
-/// Runs one query as the admin account in the `postgres` database. Several related statements, such as a transaction, need
-/// one script or their own session.
+/// Runs one query as the admin account in the `postgres` database. Each query may get a different session. So send
+/// related statements, such as a transaction, as one script, or acquire a session for them.
 impl<'c> Executor<'c> for &Server {
     type Database = Postgres;
 
@@ -125,8 +125,8 @@ impl<'c> Executor<'c> for &Server {
         let server = self.clone();
         let request = async move {
             let mut session = server.acquire(SHARED).await?;
-            // Read all results before returning any: a caller that stopped reading would leave the rest to the
-            // session's next user.
+            // Read all results before returning any. Otherwise a caller could stop reading early, and the session's
+            // next user would find the unread results.
             let results: Vec<Either<PgQueryResult, PgRow>> = session.fetch_many(query).try_collect().await?;
             server.release(SHARED, session).await;
             Ok::<_, sqlx::Error>(stream::iter(results.into_iter().map(Ok)))

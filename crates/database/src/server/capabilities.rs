@@ -1,4 +1,5 @@
-//! What a server and its admin account can do. Features branch on these, and not on the kind of server.
+//! Capabilities describe what a server and its admin account can do. Features check the capabilities, and not the kind
+//! of server.
 //!
 //! Every account has `CREATEROLE`, `CREATEDB`, `pg_monitor` and `pg_signal_backend`. Anything more is a capability.
 
@@ -9,17 +10,17 @@ use sqlx::{AssertSqlSafe, PgConnection};
 
 use crate::error::Error;
 
-/// The code of the error with which a feature refuses to start.
+/// The error code that a feature returns when a capability that it needs is missing.
 pub const MISSING_CAPABILITY: &str = "MISSING_CAPABILITY";
 
-/// Lists the basic privileges, needed by every feature, that the account lacks.
+/// Lists the basic privileges that the account lacks. Every feature needs these privileges.
 const LACKING: &str = "SELECT what FROM pg_roles, LATERAL (VALUES \
         ('CREATEROLE', rolcreaterole), ('CREATEDB', rolcreatedb), ('INHERIT', rolinherit), \
         ('the role pg_monitor', pg_has_role('pg_monitor', 'USAGE')), \
         ('the role pg_signal_backend', pg_has_role('pg_signal_backend', 'USAGE'))) AS needed (what, has) \
     WHERE rolname = current_user AND NOT rolsuper AND NOT has";
 
-/// One thing that not every server or account can do.
+/// Something that only some servers or accounts can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capability {
     /// Use a role's privileges without being its member.
@@ -28,7 +29,7 @@ pub enum Capability {
     BuiltInPrivileges,
     /// Give a role `BYPASSRLS`.
     BypassRls,
-    /// Create event triggers, and the agent's schema that holds their functions.
+    /// Create event triggers, and create the schema in which the agent keeps the trigger functions.
     EventTriggers,
     /// Copy logical replication slots to standbys.
     FailoverSlots,
@@ -50,9 +51,10 @@ pub enum Capability {
 
 struct Description {
     name: &'static str,
-    /// What provides it, for an operator.
+    /// The privilege or setting that provides the capability, in words for an operator.
     needs: &'static str,
-    /// Whether the account has it: an expression over its row of `pg_roles`, and the server's `major` version.
+    /// An SQL expression that is true if the account has the capability. It can use the account's row of `pg_roles`,
+    /// and the server's `major` version.
     test: &'static str,
 }
 
@@ -72,13 +74,13 @@ impl Capability {
         Capability::WriteCatalogs,
     ];
 
-    /// A message that `what` needs this capability, and what provides it.
+    /// A message saying that `what` needs this capability. The message also explains how to get the capability.
     pub fn needed_for(self, what: impl fmt::Display) -> String {
         let Description { name, needs, .. } = self.description();
         format!("{what} needs the capability {name}, which requires {needs}")
     }
 
-    /// The error of a feature that lacks it.
+    /// The error to return when the feature `what` needs this capability and the account lacks it.
     pub fn missing(self, what: impl fmt::Display) -> Error {
         Error::permanent(MISSING_CAPABILITY, self.needed_for(what))
     }
@@ -145,8 +147,8 @@ impl Capabilities {
         Capabilities(Capability::ALL.map(has))
     }
 
-    /// Measures the capabilities of the session's role. Changes nothing. Fails if the role lacks what every feature
-    /// needs.
+    /// Measures the capabilities of the session's role. Changes nothing. Fails if the role lacks one of the basic
+    /// privileges that every feature needs.
     pub(super) async fn measure(
         session: &mut PgConnection,
         major: u32,
@@ -163,8 +165,8 @@ impl Capabilities {
         );
         let query = sqlx::query_scalar(AssertSqlSafe(query));
         let mut measured = Capabilities(query.fetch_one(&mut *session).await?);
-        // A hosting provider's PostgreSQL may allow these two even if the catalogs do not show it. So try them and roll
-        // back.
+        // A hosting provider may give the account the two capabilities below even if the catalogs do not show them.
+        // So try each capability in a transaction, and roll back.
         let role = format!("ctl_trial_{:08x}", rand::random::<u32>());
         let trials = [
             (Capability::BypassRls, format!("CREATE ROLE {role} BYPASSRLS; ALTER ROLE {role} NOBYPASSRLS")),
@@ -201,8 +203,8 @@ impl Capabilities {
     }
 }
 
-/// Runs Reeve's own statements and rolls them back. Returns the server's message if it refuses them with a permanent
-/// error.
+/// Runs Reeve's own statements and rolls them back. If the server rejects the statements with a permanent error,
+/// returns the server's message.
 pub(crate) async fn refusal_of(session: &mut PgConnection, sql: &str) -> Result<Option<String>, Error> {
     let trial = sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {sql}")));
     let tried = trial.execute(&mut *session).await;

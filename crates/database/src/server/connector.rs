@@ -1,4 +1,4 @@
-//! Where a server is, and how the admin account and PostgreSQL's client programs reach it.
+//! A server's address, and the options with which the admin account and PostgreSQL's client programs connect to it.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 
 use super::settings::SessionSettings;
 
-/// Reads every table, and can change nothing. It logs in over the socket, as the agent's or PostgreSQL's OS user. A
-/// shared server has a dump login for each tenant instead.
+/// The role for dumps, which can read every table and change nothing. It logs in over the socket, from the OS user of
+/// the agent or of PostgreSQL. A shared server has a dump login for each tenant instead.
 pub const DUMP_ROLE: &str = "ctl_dump";
 
 /// Everything that is needed to connect to one server. It has no `Debug`, because it may hold a password.
@@ -28,14 +28,14 @@ pub struct Connector {
 /// How connections reach a server.
 #[derive(Clone)]
 pub enum Transport {
-    /// The directory of its Unix socket. The account logs in by peer authentication.
+    /// The directory of the server's Unix socket. The account logs in by peer authentication.
     Socket(PathBuf),
     /// TCP with TLS. The server's certificate and host name are verified.
     Tls {
         host: String,
-        /// A PEM file with the roots of the server's certificate.
+        /// A PEM file with the root certificates that verify the server's certificate.
         ca: PathBuf,
-        /// The account's password. No other role's login gets it.
+        /// The account's password. It is never used to log in as another role.
         password: Zeroizing<String>,
     },
 }
@@ -44,7 +44,7 @@ pub enum Transport {
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub bin_dir: PathBuf,
-    /// The user and group ids that they run as. `None`: those of this process.
+    /// The user and group ids that the programs run as. With `None`, they run with the ids of this process.
     pub run_as: Option<(u32, u32)>,
 }
 
@@ -77,7 +77,7 @@ impl Connector {
         }
     }
 
-    /// Gives a client program the server's address, and a login.
+    /// Passes the server's address, the role and the password to a client program.
     pub(crate) fn add_login(&self, command: &mut Command, role: &str, password: Option<Zeroizing<String>>) {
         match &self.transport {
             Transport::Socket(folder) => command.arg("--host").arg(folder),
@@ -86,7 +86,7 @@ impl Connector {
                 .env("PGSSLMODE", "verify-full")
                 .env("PGGSSENCMODE", "disable")
                 // Name a client certificate that cannot exist. Otherwise libpq looks in the agent's home directory, and
-                // fails if it may not read there.
+                // fails if it has no permission to read that directory.
                 .env("PGSSLCERT", "/dev/null/none")
                 .env("PGSSLROOTCERT", ca),
         };
@@ -98,13 +98,13 @@ impl Connector {
 }
 
 impl Programs {
-    /// A command that runs as the programs' user. A relative name is one of PostgreSQL's programs.
+    /// A command that runs `program` as the user in `run_as`. A relative name is looked up in `bin_dir`.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin_dir.join(program));
         if let Some((uid, gid)) = self.run_as {
             command.uid(uid).gid(gid);
         }
-        // That user may have no access to the agent's working directory.
+        // Start in `/`, because the user in `run_as` may have no access to the agent's working directory.
         command.current_dir("/").stdin(Stdio::null()).env_remove("NOTIFY_SOCKET").env("LC_ALL", "C.UTF-8");
         command
     }

@@ -1,4 +1,4 @@
-//! Measures a server: its version, its provider and what the account may do there.
+//! Detects a server's version, its hosting provider and the account's capabilities.
 
 use sqlx::PgConnection;
 
@@ -32,8 +32,8 @@ pub(super) async fn measure(connector: &Connector) -> Result<(u32, Facts), Error
     let mut session: PgConnection = connect(&options).await.map_err(|error| {
         let error = match error {
             sqlx::Error::Database(_) => Error::from(error),
-            // For example an unverifiable certificate. Keep the text, because the server's log does not explain such
-            // errors.
+            // The error did not come from PostgreSQL: for example, the certificate could not be verified. Keep the
+            // error's text, because the server's log does not explain such errors.
             other => Error::retry("CONNECTION", other),
         };
         error.of(format!("cannot log in as {}", connector.account))

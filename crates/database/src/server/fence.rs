@@ -1,8 +1,8 @@
 //! Checks, for each new session on a shared server, that this agent holds the group's advisory lock (see `acting`) and
 //! that the database is Reeve's.
 //!
-//! An agent that takes the lock over also ends its predecessor's open sessions. Together, these two measures keep a
-//! replaced agent from changing anything.
+//! This check keeps a replaced agent from opening new sessions. The agent that takes over the lock also ends the
+//! replaced agent's open sessions, so the replaced agent cannot change anything.
 
 use parking_lot::Mutex;
 use sqlx::{AssertSqlSafe, PgConnection, Row};
@@ -12,20 +12,20 @@ use super::sharing::foreign;
 use crate::error::Error;
 use crate::identifiers::tenant_of;
 
-/// The code of the error of an agent that does not hold the lock.
+/// The error code that an agent returns when it does not hold the lock.
 pub const NOT_PRIMARY: &str = "NOT_PRIMARY";
 
-/// What this process knows of its lock.
+/// The last known state of this process's lock.
 #[derive(Default)]
 pub(crate) struct Fence(pub(crate) Mutex<Holder>);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// It has never asked for the lock.
+    /// This process has never requested the lock.
     #[default]
     Unknown,
     /// The session `pid` holds the lock. That session also holds an advisory lock on the random `token`. The token
-    /// identifies it after a failover, when another server may have a process with the same pid.
+    /// identifies the session after a failover, when another server may have a process with the same pid.
     Session {
         pid: i32,
         token: i32,
@@ -46,8 +46,8 @@ impl Server {
         }
     }
 
-    /// Checks a new session in one round trip, as any role. It avoids `pg_stat_activity`, which makes PostgreSQL first
-    /// list all of the account's role memberships.
+    /// Checks a new session of any role in one round trip. The query avoids `pg_stat_activity`, because reading that
+    /// view makes PostgreSQL first list all of the account's role memberships.
     pub(super) async fn check_session(
         &self,
         session: &mut PgConnection,
@@ -81,7 +81,7 @@ impl Server {
         known.unwrap_or_default()
     }
 
-    /// Also closes the idle sessions, which were checked against the earlier holder.
+    /// Records the lock's holder. Also closes the idle sessions, because they were checked against the previous holder.
     pub(crate) fn set_holder(&self, holder: Holder) {
         if let Some(fence) = &self.fence {
             *fence.0.lock() = holder;

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use super::TIMEOUT;
 use super::stream::{Stream, offers_tls};
 
-/// The stream is ready for the startup message.
+/// Connects, and returns a stream that is ready for the startup message.
 pub async fn open(options: &PgConnectOptions) -> io::Result<Box<dyn Stream>> {
     let host = options.get_host();
     let folder = options.get_socket().cloned();
@@ -33,7 +33,7 @@ pub async fn open(options: &PgConnectOptions) -> io::Result<Box<dyn Stream>> {
     }
 }
 
-/// The password of the options.
+/// The password in `options`.
 pub fn password(options: &PgConnectOptions) -> Option<Zeroizing<String>> {
     let url = printable(options).to_url_lossy();
     let password = percent_decode_str(url.password()?).decode_utf8().ok()?;
@@ -41,7 +41,7 @@ pub fn password(options: &PgConnectOptions) -> Option<Zeroizing<String>> {
 }
 
 /// The options with a dummy host and user, for conversion to a URL. sqlx exposes some options only through a URL, and
-/// panics if the real host or user is not valid in one.
+/// panics if the real host or user is not valid in a URL.
 fn printable(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().host("host").username("user")
 }
@@ -52,7 +52,7 @@ fn parameter(options: &PgConnectOptions, name: &str) -> Option<String> {
     found.map(|(_, value)| value.into_owned())
 }
 
-/// The certificates or keys that the options hold or name.
+/// Reads the certificates or keys of the option `name`. The option holds either PEM text or a file's path.
 fn read_pem<T: PemObject>(options: &PgConnectOptions, name: &str) -> io::Result<Option<Vec<T>>> {
     let read = |value: String| -> Result<Vec<T>, pem::Error> {
         match value.strip_prefix("file: ") {

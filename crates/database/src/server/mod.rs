@@ -1,4 +1,4 @@
-//! The PostgreSQL server as a client sees it: admin sessions, and the sessions of migrations and dumps.
+//! A client-side handle to a PostgreSQL server. It opens admin sessions, and the sessions of migrations and dumps.
 
 mod admin_pool;
 pub mod capabilities;
@@ -39,7 +39,7 @@ use crate::redact::Names;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times a login is polled before it yields to other tasks.
 const POLLS_PER_TURN: usize = 64;
-/// The interval between checks for blocking sessions. A session that blocks only briefly is gone by then, and is not
+/// The interval between checks for blocking sessions. A session that releases its lock before the next check is not
 /// terminated.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// PostgreSQL needs a moment to free a closed session's connection slot.
@@ -47,19 +47,19 @@ const SLOT_FREE_AFTER: Duration = Duration::from_millis(100);
 /// How long a dump or a load waits for a lock.
 pub(crate) const BULK_LOCK_TIMEOUT: &str = "30s";
 const STARTS_OR_STOPS: &str = "57P03";
-/// Terminates the sessions that block session `$1`, including one that is still logging in and has no user name. Spares
-/// the agent's own sessions and PostgreSQL's background processes.
+/// Terminates the sessions that block session `$1`, even those that are still logging in and have no user name yet.
+/// Spares the agent's own sessions and PostgreSQL's background processes.
 const END_BLOCKERS: &str = "SELECT pg_terminate_backend(b.pid) FROM unnest(pg_blocking_pids($1)) AS b (pid) \
     LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE b.pid > 0 AND a.usename IS DISTINCT FROM session_user \
     AND coalesce(a.backend_type, 'client backend') = 'client backend'";
-/// The same on a shared server, where only this cluster's tenants lose their sessions.
+/// Like [`END_BLOCKERS`], for a shared server. It terminates only the sessions of this cluster's tenants.
 const END_OUR_BLOCKERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
     WHERE pid = ANY (pg_blocking_pids($1)) AND usesysid IN {our_roles}";
 
 /// The first word of the `application_name` of the probe sessions that the agent opens with a tenant's login.
 pub const PROBE: &str = "reeve-probe";
 
-/// A statement made of quoted parts.
+/// An SQL statement in which names and values are already quoted.
 pub type Statement = String;
 
 /// A handle to one PostgreSQL server. Cheap to clone.
@@ -77,12 +77,12 @@ pub struct Server {
     names: Names,
 }
 
-/// A connector, and those that replaced it after a new password or an upgrade. The list only grows, so that callers can
-/// borrow the newest without a lock.
+/// A linked list of connectors, oldest first. A password change or an upgrade appends a new connector. The list only
+/// grows, so that callers can borrow the newest connector without a lock.
 struct Connectors(Connector, OnceLock<Box<Connectors>>);
 
 impl Server {
-    /// Opens no connection yet.
+    /// Creates a handle without opening a connection.
     pub fn new(connector: Connector, capabilities: Capabilities) -> Server {
         let facts = Facts { capabilities, provider: "", sees_tls: true };
         Server::with_facts(connector, facts)
@@ -106,7 +106,7 @@ impl Server {
         Ok(Server::with_facts(Connector { major, ..connector }, facts))
     }
 
-    /// Measures again, for all clones, and returns the major version.
+    /// Repeats [`Server::measure`], updates all clones of this handle, and returns the major version.
     pub async fn remeasure(&self) -> Result<u32, Error> {
         let (major, facts) = facts::measure(self.connector()).await?;
         *self.facts.lock() = facts;
@@ -116,7 +116,7 @@ impl Server {
         Ok(major)
     }
 
-    /// Changes the password with which all clones log in as the account.
+    /// Sets the account's password for future logins, in all clones of this handle.
     pub fn set_password(&self, new: Zeroizing<String>) {
         if self.connector().password_of(&self.connector().account).is_none_or(|old| old == new) {
             return;
@@ -147,8 +147,8 @@ impl Server {
         newest
     }
 
-    /// A physical copy of this server at another address: a reader, or one that was recovered to a point in time. Its
-    /// sessions need no lock.
+    /// A handle to a physical copy of this server at another address. The copy is a read replica, or a server that was
+    /// recovered to a point in time. Sessions on the copy do not need the group's lock.
     pub fn copy_at(&self, transport: Transport, port: u16) -> Server {
         let connector = Connector { transport, port, ..self.connector().clone() };
         let facts = *self.facts.lock();
@@ -187,14 +187,14 @@ impl Server {
         &self.names
     }
 
-    /// A place for one admin session outside the pool, which stays usable when new logins fail. That session is closed
-    /// when the server begins to stop, because a smart shutdown would wait for it.
+    /// Holds one admin session outside the pool. That session stays usable when new logins fail. It is closed when the
+    /// server begins to stop, because a smart shutdown would wait for it.
     pub fn reserved_session(&self) -> &Mutex<Option<PgConnection>> {
         &self.reserved
     }
 
-    /// The options for a session that may take as long as its data needs, as in a dump or a load. [`DUMP_ROLE`] is
-    /// replaced by the database's dump login.
+    /// The options for a session without a statement timeout, such as that of a dump or a load. If `role` is
+    /// [`DUMP_ROLE`], the session uses the database's dump login.
     pub fn bulk_options(&self, role: &str, database: &str) -> PgConnectOptions {
         let connector = self.connector();
         let settings = match role == connector.account {
@@ -225,7 +225,7 @@ impl Server {
         }
     }
 
-    /// An admin session in a database, opened now. It never runs anything that a tenant wrote.
+    /// Opens a new admin session in a database. Such a session never runs code that a tenant wrote.
     pub async fn control(&self, database: &str) -> Result<PgConnection, Error> {
         Ok(self.open(database).await?)
     }
@@ -241,7 +241,8 @@ impl Server {
         Ok(self.open_with("postgres", own).await?)
     }
 
-    /// Like [`Server::control_as_configured`], under this `application_name` and without the check of the lock.
+    /// Like [`Server::control_as_configured`], but uses `name` as the `application_name`, and does not check that this
+    /// agent holds the group's lock.
     pub(crate) async fn open_for_lock(&self, name: &str) -> Result<PgConnection, Error> {
         let own = self.admin_settings().without("default_transaction_read_only");
         Ok(self.log_in("postgres", own, name).await?)
@@ -259,7 +260,8 @@ impl Server {
             // Shorter than any step's timeout, so that a statement does not keep running after its step gives up.
             ("statement_timeout", "50s"),
             ("idle_in_transaction_session_timeout", "10min"),
-            // Sessions are reused while catalogs grow, so a plan that suited few rows must not be cached.
+            // Do not cache plans. A session is reused while the catalogs grow, and a plan made for small catalogs
+            // would become slow.
             ("plan_cache_mode", "force_custom_plan"),
         ]);
         let options = self.connector().options(own, &self.connector().account, database);
@@ -271,7 +273,8 @@ impl Server {
         if opened.is_ok() || !self.admin_pool.close_all() {
             return opened;
         }
-        // Wait for the closed idle sessions to exit. Each held a connection slot, and would delay a smart shutdown.
+        // The login failed, so the idle sessions were closed above: each held a connection slot, and would delay a
+        // smart shutdown. Wait for them to exit, and try again.
         tokio::time::sleep(SLOT_FREE_AFTER).await;
         connect(&options).await
     }
@@ -288,8 +291,8 @@ impl Server {
         Ok(session)
     }
 
-    /// Runs the agent's statements in one transaction, with short locks, and keeps password verifiers out of
-    /// PostgreSQL's log if the account can.
+    /// Runs the agent's statements in one transaction, with a short lock timeout. If the account may change the log
+    /// settings, password verifiers are kept out of PostgreSQL's log.
     pub async fn in_one_transaction(&self, database: &str, statements: &[Statement]) -> Result<(), Error> {
         self.run(database, self.transaction(statements)).await
     }
@@ -308,7 +311,7 @@ impl Server {
         self.run("postgres", statement).await
     }
 
-    /// Like `execute_outside_transaction`, but terminates blocking sessions. For DROP DATABASE.
+    /// Like `execute_outside_transaction`, but terminates blocking sessions. Use it for DROP DATABASE.
     pub async fn execute_outside_transaction_ending_blockers(
         &self,
         statement: Statement,
@@ -385,8 +388,8 @@ pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
 /// Runs a login future, but lets it yield to other tasks only every [`POLLS_PER_TURN`] polls.
 ///
 /// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. In an agent that is
-/// short of CPU time, every login would time out. It must still yield sometimes, so that the timeout can end a login
-/// whose verifier has a huge number of iterations.
+/// short of CPU time, every login would time out. The future must still yield sometimes, so that the timeout can end a
+/// login whose verifier has a huge number of iterations.
 async fn yielding_rarely<T>(login: impl Future<Output = T>) -> T {
     let mut login = Box::pin(login);
     poll_fn(|context| {

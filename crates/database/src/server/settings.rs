@@ -67,8 +67,8 @@ const OWN_SQL: [(&str, &str); 25] = [
     ("from_collapse_limit", "8"),
 ];
 
-/// The few settings for a WAL receiver, which runs no SQL. Keep them short: PostgreSQL cuts `primary_conninfo` off
-/// after 1024 bytes.
+/// The settings for a WAL receiver, which runs no SQL and so needs only a few. Keep this text short: it goes into
+/// `primary_conninfo`, which PostgreSQL truncates after 1024 bytes.
 pub const OF_WAL_RECEIVER: &str = "-c idle_session_timeout=0 -c tcp_keepalives_idle=0 \
     -c tcp_keepalives_interval=0 -c tcp_keepalives_count=0";
 
@@ -132,7 +132,7 @@ impl SessionSettings {
         self
     }
 
-    /// Leaves a setting as the server has it.
+    /// Removes a setting, so that the server's own value applies.
     pub(crate) fn without(mut self, name: &str) -> Self {
         self.0.retain(|(known, _)| *known != name);
         self
@@ -143,7 +143,7 @@ impl SessionSettings {
         self.added_to(PgConnectOptions::new_without_pgpass())
     }
 
-    /// Adds the settings to `options`. They take precedence over those already there.
+    /// Adds these settings to `options`, overriding any earlier values of the same settings.
     pub fn added_to(self, options: PgConnectOptions) -> PgConnectOptions {
         options.options(self.0)
     }

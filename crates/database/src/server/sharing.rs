@@ -25,9 +25,10 @@ use crate::error::Error;
 use crate::identifiers::{self, Ident, literal};
 use crate::tenant;
 
-/// The code of the error for a database or a role that has one of Reeve's names, and is not this cluster's.
+/// The error code for a database or role that has one of Reeve's names but does not belong to this cluster.
 pub const FOREIGN: &str = "FOREIGN_OBJECT";
-/// On a server that is not shared: an unused database that no tenant may connect to.
+/// The name of the canary database on a server that is not shared. The canary is an unused database that no tenant may
+/// connect to.
 pub const CANARY: &str = "ctl_canary";
 const OWNER: &str = "ctl_owner";
 const OWN_CONTROL_ROLES: [&str; 6] =
@@ -46,18 +47,19 @@ const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \
 pub(crate) struct Sharing {
     pub(crate) cluster_id: String,
     pub(crate) group: String,
-    /// A hash of the cluster's id. Its first half appears in the names of the cluster's control objects.
+    /// A hash of the cluster's id. The upper 32 bits appear in the names of the marker role, the owner role and the
+    /// canary database.
     pub(crate) number: u64,
     pub(crate) mark: String,
     owner: String,
     canary: String,
-    /// The key from which the passwords of dump logins are derived, so that they need not be stored.
+    /// The passwords of dump logins are derived from this key, so that no password has to be stored.
     secret: hmac::Key,
     observer_pool: Arc<AdminPool>,
 }
 
 impl Sharing {
-    /// The start of the `application_name` of this cluster's sessions of the given kind. It includes a hash of the
+    /// The `application_name` prefix for this cluster's sessions of the given kind. The prefix includes a hash of the
     /// cluster's id, because two clusters may use the same account.
     pub(crate) fn session_name(&self, kind: &str) -> String {
         format!("reeve-{kind} @{:08x}", self.number >> 32)
@@ -65,8 +67,8 @@ impl Sharing {
 }
 
 impl Server {
-    /// A handle that treats the same server as shared: it may also hold databases and roles that are not this
-    /// cluster's.
+    /// A new handle that treats this server as shared. A shared server may also hold databases and roles that do not
+    /// belong to this cluster.
     pub fn shared_as(&self, cluster_id: &str, group: &str) -> Server {
         let hash = Sha256::digest(cluster_id.as_bytes());
         let number = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -114,7 +116,7 @@ impl Server {
         self.sharing().map_or(OWNER, |sharing| &sharing.owner)
     }
 
-    /// On a shared server: the role that is a member of each of this cluster's roles.
+    /// The marker role, which is a member of each of this cluster's roles. `None` unless the server is shared.
     pub fn mark_role(&self) -> Option<&str> {
         self.sharing().map(|sharing| sharing.mark.as_str())
     }
@@ -146,13 +148,14 @@ impl Server {
         }
     }
 
-    /// That login's password, if it needs one.
+    /// The password of the login that [`Server::dump_role`] returns. `None` if that login needs no password.
     pub(crate) fn dump_password(&self, database: &str) -> Option<Zeroizing<String>> {
         let signed = hmac::sign(&self.sharing()?.secret, self.dump_role(database).as_bytes());
         Some(Zeroizing::new(URL_SAFE_NO_PAD.encode(signed)))
     }
 
-    /// Completes Reeve's own SQL. On a server that is not shared, the two subqueries select every row.
+    /// Replaces the placeholders in Reeve's own SQL. On a server that is not shared, `{our_databases}` and
+    /// `{our_roles}` select every database and every role.
     ///
     /// | Placeholder | Becomes |
     /// |---|---|
@@ -204,10 +207,10 @@ impl Server {
     }
 }
 
-/// The error for objects such as `database t_0123456789ab`.
+/// The error for objects that this cluster did not create. `objects` is a text such as `database t_0123456789ab`.
 pub(crate) fn foreign(objects: &str) -> Error {
     let why = format!(
-        "the server has {objects}, which this cluster did not create and so leaves unchanged; rename or drop it there"
+        "the server has {objects}, which this cluster did not create and will not change; rename or drop it"
     );
     Error::permanent(FOREIGN, why)
 }

@@ -11,8 +11,8 @@ use crate::marks::EMERGENCY_SESSION;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Terminates the control and migration sessions other than this one. Terminating one twice is harmless. A person's
-/// session, whose name begins with `$1`, is spared.
+/// Terminates all admin and migration sessions except the current session. Terminating a session twice is harmless.
+/// Sessions that a person opened with `reeve-agent psql` are spared; their `application_name` begins with `$1`.
 const END: &str = "SELECT count(*) FROM (
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE pid <> pg_backend_pid()

@@ -21,7 +21,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
-/// The stream is ready for the startup message.
+/// Connects, and returns a stream that is ready for the startup message.
 pub async fn open(connector: &Connector) -> io::Result<Box<dyn Stream>> {
     match &connector.transport {
         Transport::Socket(folder) => {
@@ -58,7 +58,7 @@ pub fn tls_connector(ca: &Path) -> io::Result<TlsConnector> {
     trusting(CertificateDer::pem_file_iter(ca).map_err(io::Error::other)?)
 }
 
-/// The same for the text of such a file.
+/// Like [`tls_connector`], but takes the contents of the PEM file.
 pub fn tls_connector_of(pem: &[u8]) -> io::Result<TlsConnector> {
     trusting(CertificateDer::pem_slice_iter(pem))
 }

@@ -20,7 +20,7 @@ const OBJECTS: &str = "access method,aggregate,cast,collation,conversion,databas
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     Ddl,
-    /// It changes roles or privileges.
+    /// A statement that changes roles or privileges.
     Role,
     #[default]
     Statement,
@@ -39,12 +39,13 @@ impl Kind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
     pub kind: Kind,
-    /// Such as "DROP TABLE".
+    /// The command's name, such as "DROP TABLE".
     pub action: String,
 }
 
 impl Command {
-    /// `creates_table`: the statement has CREATE, or an INTO that is not part of INSERT or MERGE.
+    /// Classifies a statement by its first words. `creates_table` is true if the statement contains CREATE, or an INTO
+    /// that is not part of INSERT or MERGE.
     pub fn of(words: &[String], creates_table: bool) -> Command {
         let verb = words.first().map_or("", String::as_str);
         let (kind, action) = match verb {
@@ -74,9 +75,10 @@ impl Command {
 #[derive(Default)]
 pub(super) struct Changes {
     found: Vec<&'static str>,
-    /// The last token, if it may begin such a command.
+    /// The previous token, if it is a verb that may begin a command that changes rows.
     verb: Option<&'static str>,
-    /// The previous token shows that the next word, even if it is UPDATE or DELETE, is a name or part of a clause.
+    /// True if the next word cannot begin a command, even if it is UPDATE or DELETE. After a token such as `FOR` or
+    /// `AS`, the next word is a name or part of a clause.
     is_in_clause: bool,
 }
 
@@ -95,7 +97,8 @@ impl Changes {
         self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."].into_iter().any(is);
     }
 
-    /// Renames a WITH or an EXPLAIN ANALYZE command to the first row change that it makes. Returns the other changes.
+    /// If a WITH or EXPLAIN ANALYZE command changes rows, names the command after its first change, such as "DELETE".
+    /// Returns the other changes.
     pub(super) fn apply(self, command: &mut Command, words: &[String]) -> Vec<String> {
         let is_analyzed = words.iter().any(|word| word == "analyze" || word == "analyse");
         let runs_them = match words.first().map_or("", String::as_str) {

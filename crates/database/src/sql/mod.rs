@@ -1,7 +1,8 @@
 //! Splits SQL into statements, replaces their literals and unknown names by `?`, and removes comments.
 //!
-//! The log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string. Text that
-//! contains `\'` is parsed both ways, and only what is code under both settings is kept.
+//! PostgreSQL's log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string.
+//! So text that contains `\'` is parsed with both values. A token is kept only if it is outside literals and comments
+//! in both cases.
 
 pub mod command;
 
@@ -16,7 +17,7 @@ use self::command::{Changes, Command};
 pub const STATEMENTS_MAX: usize = 20_000;
 pub const WORDS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 8_000;
-/// How many of those bytes are taken from the end of a longer text.
+/// When a text is shortened to [`TEXT_BYTES_MAX`], this many bytes are kept from its end.
 const END_BYTES: usize = 2_000;
 /// The maximum number of values, or tuples of values, that are shown from one list.
 const VALUES_MAX: usize = 10;
@@ -24,16 +25,18 @@ const VALUES_MAX: usize = 10;
 /// One statement.
 #[derive(Debug, Default)]
 pub struct Statement {
-    /// On one line, without literals and comments.
+    /// The statement's text on one line, without literals and comments.
     pub text: String,
     pub command: Command,
-    /// The other commands in it that change rows, such as "DELETE".
+    /// The other commands in the statement that change rows, such as "DELETE".
     pub other_actions: Vec<String>,
-    /// Its first keywords and names, as PostgreSQL folds them. They must not be written to an audit record.
+    /// The statement's first keywords and names, in lower case unless quoted. They must not be written to an audit
+    /// record.
     pub words: Vec<String>,
-    /// Where it is in the original text.
+    /// The statement's byte range in the original text.
     pub range: Range<usize>,
-    /// Part of it would be a literal under the other value of `standard_conforming_strings`.
+    /// Whether part of the statement is code with one value of `standard_conforming_strings`, but a literal with the
+    /// other value.
     pub is_ambiguous: bool,
     pub has_unknown_name: bool,
 }
@@ -41,8 +44,8 @@ pub struct Statement {
 /// Whether a keyword or a name, with its quotes if it has any, may be shown.
 type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
-/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text, which rules out an
-/// interpretation that leaves a quote open.
+/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text. In that case, a value of
+/// `standard_conforming_strings` that would leave a quote open is ruled out.
 pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
         |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unterminated);
@@ -88,13 +91,13 @@ fn split(text: &str, escapes: bool, hidden: &[bool], is_known: IsKnown<'_>) -> V
     all
 }
 
-/// The list that is being written at one depth of brackets.
+/// The state of the comma-separated list that is being written. Each nesting level of brackets has its own list.
 #[derive(Default)]
 struct List {
     /// The length of the statement's text before the current item and its comma.
     start: usize,
     names: usize,
-    /// How many items in a row had only values.
+    /// How many consecutive items contained only values.
     run: usize,
 }
 
@@ -102,16 +105,17 @@ struct List {
 struct Builder {
     statement: Statement,
     depth: usize,
-    /// Deeper lists are not shortened.
+    /// One list for each of the first eight nesting levels. Deeper lists are not shortened.
     lists: [List; 8],
     brackets: usize,
-    /// The names and keywords so far, except those that are part of a value.
+    /// The number of names and keywords so far, except those that are part of a value.
     names: usize,
     changes: Changes,
     /// The last word was INSERT or MERGE.
     expects_into: bool,
     creates_table: bool,
-    /// The rest of the statement is a setting's value, which may be unquoted and so is hidden too.
+    /// True if the rest of the statement is a setting's value. Such a value may be unquoted, so all remaining tokens
+    /// are hidden.
     is_value: bool,
 }
 
@@ -151,7 +155,8 @@ impl Builder {
         }
     }
 
-    /// Leaves out the item that has just been written if it is one of many values.
+    /// Ends a list item. The item is removed from the text if it is a value that follows [`VALUES_MAX`] or more
+    /// consecutive values.
     fn end_item(&mut self) {
         let (Some(list), text) = (self.lists.get_mut(self.brackets), &mut self.statement.text) else {
             return;
@@ -220,7 +225,7 @@ pub fn without_middle(text: String) -> String {
     format!("{} … {}", &text[..start], &text[end..])
 }
 
-/// Replaces what could move a terminal's cursor or reorder its text.
+/// Replaces a character that could move a terminal's cursor or reorder the displayed text.
 pub fn visible(c: char) -> char {
     match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
         true => char::REPLACEMENT_CHARACTER,
@@ -228,7 +233,7 @@ pub fn visible(c: char) -> char {
     }
 }
 
-/// The name that a token written by `pg_dump` represents. Its case is kept, because `pg_dump` writes keywords in upper
+/// Reads a token of `pg_dump`'s output as a name. The letter case is kept, because `pg_dump` writes keywords in upper
 /// case and unquoted names in lower case.
 pub(crate) fn written_name(token: Token<'_>) -> Option<String> {
     match token.class {
@@ -243,7 +248,7 @@ fn is_code(class: Class) -> bool {
     matches!(class, Class::Word | Class::QuotedName | Class::Symbol)
 }
 
-/// `escapes`: a backslash escapes in plain strings too.
+/// Splits the text into tokens. If `escapes` is true, a backslash is an escape character in plain strings too.
 fn tokens(text: &str, escapes: bool) -> impl Iterator<Item = (Class, Range<usize>)> {
     let mut lexer = Lexer::new(text);
     (lexer.standard_strings, lexer.whole_values) = (!escapes, true);

@@ -16,7 +16,8 @@ use crate::server::capabilities::Capability;
 
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The statements of the agent and of backups are not shown. A blocker in another database is shown only by its pid.
+/// Selects the sessions in the database `$1`. The statements of the agent and of backups are not shown. For a blocking
+/// session in another database, only the pid is shown.
 const SESSIONS: &str = "
     WITH s AS MATERIALIZED (
         SELECT *, CASE WHEN wait_event_type = 'Lock' THEN pg_blocking_pids(pid) ELSE '{}' END AS blockers
@@ -31,8 +32,8 @@ const SESSIONS: &str = "
     FROM s ORDER BY CASE WHEN blockers <> '{}' THEN 2 WHEN pid IN (SELECT unnest(blockers) FROM s) THEN 1 ELSE 3 END,
         xact_start NULLS LAST, pid LIMIT 200";
 
-/// The statements of the tenant's services. Its two logins alternate and run the same statements, so their rows are
-/// summed.
+/// Selects statistics on the statements of the tenant's services. The tenant's two logins alternate and run the same
+/// statements, so their statistics are summed.
 const STATEMENTS: &str = "
     SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
         sum(s.rows)::bigint
@@ -41,8 +42,8 @@ const STATEMENTS: &str = "
     GROUP BY s.queryid ORDER BY 3 DESC LIMIT 20";
 const IS_READY: &str = "SELECT current_setting('shared_preload_libraries') ~ 'pg_stat_statements', \
     (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')";
-/// Creates the view in the database `postgres`, to which no tenant can connect. The library collects statistics even
-/// without the view.
+/// Creates the view `pg_stat_statements` in the database `postgres`, to which no tenant can connect. The preloaded
+/// library collects statistics even before the view exists.
 const CREATE_VIEW: [&str; 2] = [
     "SET LOCAL synchronous_commit = local",
     "CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA public",
@@ -60,13 +61,14 @@ const SIGNAL: &str = "
     FROM pg_stat_activity WHERE datname = $1 AND usename ~ $2 AND pid = $3
         AND ($5::bigint IS NULL OR (extract(epoch FROM backend_start) * 1000000)::bigint = $5)";
 
-/// Matches the services' two logins and personal logins. Migrations are excluded, because their operation would just
-/// retry.
+/// A regular expression that matches the tenant's two service logins and its personal logins. The migration role is
+/// excluded, because the operation would just retry a cancelled migration.
 fn cancellable_roles(tenant: &TenantId) -> String {
     format!("^{tenant}_(a|b|r[ow][0-9a-f]+)$")
 }
 
-/// The tenant's sessions and slowest statements without their values, and on a primary its largest tables.
+/// Lists the tenant's sessions and slowest statements, with values redacted. On a primary, it also lists the tenant's
+/// largest tables.
 pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> Result<MemberActivity, Error> {
     let mut activity = MemberActivity::default();
     let sessions =
@@ -114,7 +116,7 @@ pub async fn activity(server: &Server, tenant: &TenantId, is_primary: bool) -> R
     Ok(activity)
 }
 
-/// The inner error says why PostgreSQL has no statistics.
+/// Reads the tenant's slowest statements. The inner error explains why PostgreSQL has no statistics.
 async fn statements(
     server: &Server,
     tenant: &TenantId,
@@ -123,7 +125,7 @@ async fn statements(
 ) -> Result<Result<Vec<StatementStatistics>, &'static str>, Error> {
     let (is_loaded, schema): (bool, Option<String>) = sqlx::query_as(IS_READY).fetch_one(server).await?;
     let has_view = schema.is_some();
-    // On a shared server, the database `postgres` is not Reeve's to change.
+    // Reeve must not change the database `postgres` of a shared server, so it cannot create the view there.
     if server.is_shared() && !(is_loaded && has_view) {
         return Ok(Err(NOT_PROVIDED));
     }
@@ -160,7 +162,7 @@ pub async fn signal(
     question: &ActivityQuestion,
 ) -> Result<MemberActivity, String> {
     let (pid, terminate) = (question.cancel_pid, question.terminate);
-    // A time that is not valid matches no session.
+    // An invalid time becomes -1, which matches no session.
     let [session_start, statement_start] = [question.session_start_time, question.statement_start_time]
         .map(|start| start.map(|start| time::micros(&start).unwrap_or(-1)));
     let query = sqlx::query_scalar(SIGNAL)

@@ -11,10 +11,11 @@ use crate::identifiers::{Ident, RoleSuffix, quoted};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// How the names in the agent's schema begin.
+/// The name prefix of the quota's objects in the agent's schema.
 const PREFIX: &str = "quota_";
 const BLOCK: &str = include_str!("block_growth.sql");
-/// Lifts a block by replacing the trigger function. This locks no table, so it neither waits for readers nor ends them.
+/// Lets the database grow again, by replacing the trigger function with one that does nothing. This locks no table, so
+/// no reader has to be waited for or terminated.
 /// The caller appends the account's name.
 const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
     LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
@@ -30,7 +31,8 @@ pub enum Change {
     Allow,
 }
 
-/// The change that a database's size requires. While the size is unknown, a blocked database stays blocked.
+/// Decides from a database's size whether to block or allow its growth. While the size is unknown, a blocked database
+/// stays blocked.
 pub fn growth(quota: Option<Quota>, load: &Load, was_blocked_lately: bool) -> Option<Change> {
     let must_block = match quota.filter(|quota| quota.blocks_growth) {
         Some(quota) => quota.is_reached(load.size_bytes?),
@@ -61,7 +63,7 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
             let statements = [login(RoleSuffix::A), login(RoleSuffix::B), total];
             server.execute_ending_blockers("postgres", &statements).await
         }
-        // A writer that holds up the block is terminated, because it may be the one that is filling the disk.
+        // Terminate any writer whose locks delay these statements, because that writer may be filling the disk.
         Change::Block => {
             let block = BLOCK.replace("{owner}", server.owner_role());
             let triggers =
@@ -71,8 +73,8 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server.in_one_transaction(database, &[define_function(&allow)]).await {
-                // The tenant has its own schema `_reeve_agent`, so this release cannot have blocked it. Any block is
-                // from release 0.2.
+                // The tenant has its own schema named `_reeve_agent`. This release needs that schema to block growth,
+                // so only release 0.2 can have blocked the database.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
                     return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }
@@ -86,8 +88,8 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
     }
 }
 
-/// Drops the triggers that a lifted block left in a database, including those of release 0.2. Fails if a table is in
-/// use.
+/// Drops the quota's triggers that remain after growth was allowed again, including those of release 0.2. Fails if a
+/// table is in use.
 pub async fn drop_triggers(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let statements =
         ["SET LOCAL lock_timeout = '50ms'".to_owned(), agent_schema::remove(PREFIX), REMOVE_0_2.to_owned()];

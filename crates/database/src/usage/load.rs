@@ -28,17 +28,18 @@ pub struct Counters {
     pub rows_written: u64,
 }
 
-/// What the agent needs of a database in addition to its load.
+/// The facts about a database that the agent needs in addition to the database's load.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Database {
-    /// It changes when a restore replaces the database.
+    /// The OID changes when a restore replaces the database.
     pub oid: u64,
     pub counters: Counters,
-    /// The logins' connection limit. 0 unless both logins and the database agree on it.
+    /// The connection limit of each login. 0 if the two logins' limits differ, or if the database's limit does not fit
+    /// them.
     pub connection_limit: u32,
 }
 
-/// Takes samples, and keeps the previous one to compute rates.
+/// Takes samples, and keeps the previous sample to compute rates.
 #[derive(Default)]
 pub struct Sampler {
     before: BTreeMap<TenantId, (Instant, Database)>,
@@ -46,7 +47,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Takes a sample, without disks, sizes and quotas.
+    /// Takes a sample. Its disk usage, database sizes and quotas are not filled in.
     pub async fn sample(&mut self, server: &Server) -> Result<Sample, Error> {
         let mut session = server.acquire("postgres").await?;
         let (used, limit): (i64, i64) = sqlx::query_as(CONNECTIONS).fetch_one(&mut session).await?;
@@ -94,7 +95,8 @@ impl Sampler {
     }
 }
 
-/// All zero for a database that is new, or whose statistics were reset.
+/// The rates per second since the previous sample. They are all zero if the database is new, or if its statistics were
+/// reset.
 fn rates(before: Option<&(Instant, Database)>, now: Instant, database: &mut Database) -> Load {
     let is_comparable = |(at, before): &&(Instant, Database)| {
         *at < now
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_connections_counts_only_once_it_has_lasted() {
+    fn a_rise_in_connections_is_reported_only_after_it_lasts_a_full_window() {
         let (mut sampler, began) = (Sampler::default(), Instant::now());
         let lowest = [(0, 10), (20, 280), (35, 285), (40, 5)]
             .map(|(second, used)| sampler.lowest_connections(began + Duration::from_secs(second), used));

@@ -16,14 +16,14 @@ use reeve_domain::tenant::limits::Quota;
 
 use self::load::Database;
 
-/// For each query of a sample.
+/// The timeout for each query of a sample.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one round measured.
+/// The measurements of one sampling round.
 #[derive(Debug, Default)]
 pub struct Sample {
     pub report: Report,
-    /// More about the databases of `report`.
+    /// Further details of each database in `report`.
     pub databases: BTreeMap<TenantId, Database>,
     pub quotas: BTreeMap<TenantId, Quota>,
 }

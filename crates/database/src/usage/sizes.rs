@@ -1,4 +1,5 @@
-//! Keeps the sizes of the databases up to date. Measuring one reads its whole folder, so idle ones are measured rarely.
+//! Keeps the sizes of the databases up to date. Measuring a database scans its entire directory, so idle databases are
+//! measured rarely.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use super::load::Database;
 use super::{QUERY_TIMEOUT, Sample, unsigned};
 use crate::server::Server;
 
-/// The size is NULL if the database was dropped meanwhile.
+/// Selects the sizes of the databases in `$1`. A size is NULL if the database was dropped during the query.
 const SIZES: &str =
     "SELECT datname::text, pg_database_size(oid) FROM pg_database WHERE datname::text = ANY ($1)";
 const PER_ROUND: usize = 50;
@@ -43,7 +44,7 @@ impl Sizes {
         for ((id, database), load) in sample.databases.iter().zip(sample.report.databases.values()) {
             let has_quota = sample.quotas.contains_key(id);
             let at = self.0.get(id).map(|last| last.at + pause(&last.database, database, load, has_quota));
-            // Those with a quota go first: the others may wait for a later round.
+            // Databases with a quota sort first. The other databases can wait for a later round.
             due.extend(at.is_none_or(|at| at <= now).then_some((!has_quota, at, id)));
         }
         due.sort();
@@ -62,10 +63,10 @@ impl Sizes {
     }
 }
 
-/// How long a measurement stays good.
+/// How long to wait after a measurement before measuring the database again.
 fn pause(then: &Database, now: &Database, load: &Load, has_quota: bool) -> Duration {
-    // An open transaction counts as writing, because the counters do not include its writes yet. A blocked database is
-    // measured every round, because vacuum can shrink it without writing rows.
+    // An open transaction counts as writing, because the counters do not include its writes yet. A database whose
+    // growth is blocked is measured every round, because vacuum can shrink it without writing rows.
     let is_written = now.counters.rows_written != then.counters.rows_written || load.oldest_transaction_s > 0;
     let is_used = is_written || now.counters.transactions != then.counters.transactions;
     if load.growth_blocked || (has_quota && is_written) {

@@ -1,4 +1,5 @@
-//! Finds slow statements by sampling `pg_stat_activity`. PostgreSQL's own log of them would hold their values.
+//! Finds slow statements by sampling `pg_stat_activity`. PostgreSQL's own slow statement log is not used, because it
+//! would contain the statements' values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +10,10 @@ use super::unsigned;
 use crate::error::Error;
 use crate::server::Server;
 
-/// The active statements of tenants' services that have run for `$1` milliseconds. Idle sessions are left out. They
-/// show their last statement, but its duration is unknown, because a driver's ping also moves `state_change`.
+/// Selects the statements of tenants' services that have been running for at least `$1` milliseconds.
+///
+/// Idle sessions are left out, although they show their last statement. That statement's duration cannot be computed
+/// from `state_change`, because a driver's ping also updates that column.
 const RUNNING: &str = "
     SELECT datname::text, pid, (extract(epoch FROM query_start) * 1000000)::bigint,
         (extract(epoch FROM now() - query_start) * 1000)::bigint, coalesce(wait_event_type = 'Lock', false),
@@ -19,20 +22,20 @@ const RUNNING: &str = "
     WHERE state = 'active' AND backend_type = 'client backend' AND usename IN (datname || '_a', datname || '_b')
         AND query_start <= now() - $1::bigint * interval '1 millisecond' AND datid IN {our_databases}";
 
-/// One run of a statement. It has no `Debug`, because its text has values.
+/// One run of a statement. It has no `Debug`, because the statement's text may contain a tenant's data.
 pub struct Run {
     pub tenant: TenantId,
     pub pid: i32,
     /// Microseconds since 1970.
     pub start_micros: i64,
-    /// Its duration at the last sample.
+    /// How long the statement had been running at the last sample.
     pub duration_ms: u64,
     pub waited_for_lock: bool,
-    /// As the client sent it.
+    /// The statement as the client sent it.
     pub text: String,
 }
 
-/// The pause between two samples. A statement is always found if it exceeds the threshold by more than this.
+/// The pause between two samples. A statement is always found if it exceeds the threshold by more than this pause.
 pub fn sample_interval(threshold_ms: u32) -> Duration {
     Duration::from_millis(u64::from(threshold_ms / 4).clamp(100, 1_000))
 }
@@ -58,12 +61,12 @@ pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Erro
 /// Follows runs from sample to sample, so that each is reported once.
 #[derive(Default)]
 pub struct Tracker {
-    /// By pid and start.
+    /// The runs in the previous sample, keyed by pid and start time.
     running: BTreeMap<(i32, i64), Run>,
 }
 
 impl Tracker {
-    /// Takes the next sample, and returns the runs that have ended since the last one.
+    /// Takes the next sample, and returns the runs that have ended since the previous sample.
     pub fn advance(&mut self, sample: Vec<Run>) -> Vec<Run> {
         let mut earlier = std::mem::take(&mut self.running);
         for mut run in sample {
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_reported_once_when_it_ends_with_its_last_duration() {
+    fn an_ended_run_is_reported_once_with_its_last_sampled_duration() {
         let mut tracker = Tracker::default();
         let mut ended = |sample: Vec<Run>| -> Vec<(i32, u64, bool)> {
             let ended = tracker.advance(sample).into_iter();

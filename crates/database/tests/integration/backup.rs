@@ -115,14 +115,16 @@ async fn a_backup_with_large_objects_moves_between_a_dedicated_and_a_shared_serv
     }
 }
 
-/// Dumps, loads, compares and drops the copy. Returns the patients' names in it.
+/// Dumps the tenant's database and loads the dump into a copy. Then compares and drops the copy. Returns the patients'
+/// names that the copy held.
 async fn copy(postgres: &Postgres, tenant: &Tenant, masker: Option<Masker>) -> (Vec<String>, Differences) {
     let backup = back_up(&postgres.server, tenant.database()).await;
     let names = "SELECT name FROM public.patient";
     load(postgres, tenant, &backup, masker, names).await.unwrap()
 }
 
-/// Loads, compares and drops a side database. Returns what `query` finds in it.
+/// Loads a backup into a side database, compares that database with the manifest, and drops it. Returns the rows that
+/// `query` selected there, and the differences.
 async fn load(
     postgres: &Postgres,
     tenant: &Tenant,

@@ -1,4 +1,4 @@
-//! Logging in, and measuring what an account can do.
+//! Tests logging in, and measuring an account's capabilities.
 
 use reeve_database::cdc::connection::Connection;
 use reeve_database::server::capabilities::Capabilities;

@@ -19,16 +19,17 @@ use crate::fixture::{Postgres, run};
 use crate::logins::wanted;
 
 as_both_accounts!(
-    isolation_checks_report_what_is_open_or_not_checked,
+    isolation_checks_report_violations_and_skipped_checks,
     a_tenants_load_is_measured,
     the_largest_tables_are_listed_while_one_is_locked
 );
 
-async fn isolation_checks_report_what_is_open_or_not_checked(postgres: &Postgres) {
+async fn isolation_checks_report_violations_and_skipped_checks(postgres: &Postgres) {
     let server = &postgres.server;
     let (tenant, neighbour) = (postgres.tenant_with_patient().await, postgres.tenant().await);
     let (id, other, login) = (&tenant.spec.id, &neighbour.spec.id, tenant.login());
-    // The account's memberships in these roles are not findings.
+    // Create a dump login and a personal login. The account's memberships in these roles must not be reported as
+    // findings.
     roles::admit_dump(server, id.as_str()).await.unwrap();
     logins::roles::enable(server, &wanted(&tenant, Access::ReadWrite)).await.unwrap();
     let allowed = AllowedObjects { extensions: vec!["plpgsql".to_owned()], ..AllowedObjects::default() };
@@ -73,8 +74,8 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
     before.put(&mut measured);
     assert_eq!(measured.connections, 1);
     run(&mut session, "ALTER ROLE CURRENT_USER PASSWORD 'changed'").await.unwrap();
-    // An account that cannot read passwords detects the change through the statistics. Force a flush, which an idle
-    // session would otherwise delay by up to 10 s.
+    // An account that cannot read passwords detects the change through PostgreSQL's statistics. Make the session
+    // flush its statistics now, because an idle session may wait up to 10 s to do so.
     for statement in ["SELECT pg_stat_force_next_flush()::text", "SELECT ''"] {
         run(&mut session, statement).await.unwrap();
     }
@@ -104,7 +105,8 @@ async fn a_tenants_load_is_measured(postgres: &Postgres) {
         statement_start_time: own.statement_start_time,
         ..Default::default()
     };
-    // Requests from a caller that saw an earlier session with this pid, or an earlier statement.
+    // Stale requests are refused. One names an earlier session with the same pid, and the other names an earlier
+    // statement.
     let (mut earlier_session, mut earlier_statement) = (exact.clone(), exact.clone());
     earlier_session.session_start_time.as_mut().unwrap().seconds -= 1;
     earlier_statement.statement_start_time.as_mut().unwrap().seconds -= 1;

@@ -27,11 +27,11 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row};
 use tempfile::TempDir;
 use zeroize::Zeroizing;
 
-/// The names of the ordinary account and of its server's superuser. Both differ from the name of the agent's own
-/// superuser.
+/// On a shared server, `ADMIN` is Reeve's account and `PROVIDER` is the operator's superuser. Both names differ from
+/// `ctl_agent`, the superuser of a server that the agent runs.
 pub const ADMIN: &str = "admin";
 pub const PROVIDER: &str = "provider";
-/// One extension that a migration can create, and one that only a superuser can.
+/// The allowed extensions. A migration can create the first, and only a superuser can create the second.
 pub const EXTENSIONS: [&str; 2] = ["citext", "pageinspect"];
 pub const CLUSTER: &str = "test";
 pub const GROUP: &str = "main";
@@ -39,7 +39,7 @@ const HOST: &str = "127.0.0.1";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Account {
-    /// On a server that the agent runs.
+    /// The superuser of a server that the agent runs.
     Superuser,
     /// An account that is not a superuser, on a shared server.
     Ordinary,
@@ -47,9 +47,9 @@ pub enum Account {
 }
 
 pub struct Postgres {
-    /// As the account under test.
+    /// Connects as the account under test.
     pub server: Server,
-    /// As the superuser over the socket, for what a server's operator would do.
+    /// Connects as the superuser over the socket. Tests use it to act as the server's operator.
     pub operator: Server,
     pub is_superuser: bool,
     _lock: Option<Lock>,
@@ -60,7 +60,7 @@ pub struct Tenant {
     pub spec: TenantSpec,
     pub password: Zeroizing<String>,
     pub verifier: String,
-    /// The warnings from the creation of its database.
+    /// The warnings from creating the tenant's database.
     pub warnings: Vec<String>,
 }
 
@@ -119,7 +119,7 @@ impl Postgres {
         run(&mut self.operator.control("postgres").await.unwrap(), sql).await.unwrap();
     }
 
-    /// An admitted tenant with its roles and an empty database.
+    /// Creates a tenant with its roles and an empty database, and lets the tenant connect.
     pub async fn tenant(&self) -> Tenant {
         self.tenant_on(&self.server, TenantId::from_random(rand::random())).await
     }
@@ -183,8 +183,8 @@ impl Postgres {
         self.log_in(&tenant.login(), &tenant.password, tenant.database()).await.unwrap()
     }
 
-    /// Returns the result for the superuser. For the ordinary account, asserts that it was refused for lack of this
-    /// capability.
+    /// Checks the result of a call that needs `capability`. For a superuser, the call must have succeeded, and its
+    /// value is returned. For the ordinary account, the call must have failed for lack of the capability.
     #[track_caller]
     pub fn needs<T>(&self, capability: Capability, result: Result<T, Error>) -> Option<T> {
         if self.is_superuser {
@@ -194,7 +194,7 @@ impl Postgres {
         None
     }
 
-    /// A root certificate that has not signed the server's.
+    /// A root certificate that did not sign the server's certificate.
     pub fn other_root(&self) -> PathBuf {
         let path = self.process.path("other.crt");
         fs::write(&path, ca::root("other", SystemTime::now()).unwrap().cert_pem).unwrap();
@@ -221,7 +221,7 @@ pub fn assert_missing<T>(capability: Capability, result: Result<T, Error>) {
     assert!(error.is_permanent() && error.to_string().contains(&capability.to_string()), "{error}");
 }
 
-/// The first column of each row, which must be text.
+/// Runs SQL, and returns the first column of each row. That column must be text.
 pub async fn run(session: &mut PgConnection, sql: &str) -> Result<Vec<String>, Error> {
     let rows = sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).fetch_all(session).await?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
@@ -304,14 +304,15 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.command("pg_ctl").args(["stop", "--mode=immediate"]).output();
         if std::thread::panicking() {
-            // The crate's errors leave PostgreSQL's messages out.
+            // Print the server's log, because this crate's errors omit PostgreSQL's messages.
             eprintln!("{}", fs::read_to_string(self.path("pg/server.log")).unwrap_or_default());
         }
         leak_scan::report(|| leak_scan::search([self.path("pg")], None));
     }
 }
 
-/// `REEVE_TEST_PG_BIN`, or else the newest version that is installed.
+/// The directory of PostgreSQL's programs: `REEVE_TEST_PG_BIN` if it is set, or else the directory of the newest
+/// installed version.
 fn bin_dir() -> PathBuf {
     let folders = |major| [format!("/usr/lib/postgresql/{major}/bin"), format!("/usr/pgsql-{major}/bin")];
     let mut known = (15..=18).rev().flat_map(folders).map(PathBuf::from);

@@ -23,7 +23,8 @@ pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     assert_eq!(run(&mut session, INSERT).await.unwrap(), ["Mai"]);
     assert!(roles::all(server).await.unwrap()[0].matches(&wanted));
 
-    // The warning lists what the account cannot log or check.
+    // Only a superuser account can log the login's statements and detect a changed password. For the ordinary
+    // account, the warning names the two missing capabilities.
     let warning = roles::warning(server);
     let is_logged = run(&mut session, "SHOW log_statement").await.unwrap() == ["all"];
     assert_eq!([is_logged, !warning.contains("log_settings")], [postgres.is_superuser; 2]);
@@ -59,7 +60,7 @@ pub async fn a_read_only_login_cannot_write(postgres: &Postgres) {
     for write in [INSERT, "CREATE TABLE own ()", "CREATE TEMP TABLE own ()"] {
         assert_eq!(refusal(&mut session, write).await, "42501", "{write}");
     }
-    // The warning names what is not prevented.
+    // Each of these writes succeeds if and only if the warning mentions it.
     for (write, what) in [
         ("SELECT lo_create(0)::text", "large objects"),
         ("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC", "default privileges"),

@@ -1,9 +1,11 @@
-//! Integration tests against a real PostgreSQL. Each case runs twice: as the superuser over the socket, and on a
-//! shared server, over TLS as an account that has only `CREATEROLE`, `CREATEDB` and predefined roles.
+//! Integration tests against a real PostgreSQL. Most cases run twice. The first run connects as the superuser over the
+//! socket. The second connects to a shared server over TLS, as an account that has only `CREATEROLE`, `CREATEDB` and
+//! predefined roles.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-/// Makes two tests of each `async fn(&Postgres)`.
+/// Generates two tests from each `async fn(&Postgres)`: one as the superuser, and one as an ordinary account on a
+/// shared server.
 macro_rules! as_both_accounts {
     ($($case:ident),+ $(,)?) => {$(
         mod $case {

@@ -37,7 +37,8 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let note = "SELECT body FROM public.note, pg_class WHERE relname = 'note' AND relforcerowsecurity";
     assert_eq!(run(&mut session, note).await.unwrap(), ["old, plain, block"]);
 
-    // The block would swallow PostgreSQL's own error, and change no row.
+    // If this block ran as written, it would catch PostgreSQL's row security error and change no row. So it must run
+    // with `BYPASSRLS` or be refused.
     let hidden = "DO $$ BEGIN ALTER TABLE patient ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         UPDATE patient SET name = 'Mai'; EXCEPTION WHEN others THEN NULL; END $$;";
     let updated = postgres.migrate(&tenant, "V005__rename", hidden).await;

@@ -23,7 +23,7 @@ use crate::fixture::{ADMIN, Account, Postgres, Tenant, run};
 const NAME: &str = "reeve_move_0123456789abcdef";
 const OTHER: &str = "reeve_move_fedcba9876543210";
 
-/// Each has a column `n`.
+/// The tables of `SCHEMA` that a move publishes. Each has a column `n`.
 const TABLES: [&str; 8] = ["computed", "deferred", "dropped", "indexed", "keyed", "keyless", "none", "part"];
 const SCHEMA: &str = "
     CREATE TABLE computed (n int, id int GENERATED ALWAYS AS (n * 2) STORED NOT NULL);
@@ -42,15 +42,16 @@ const IDENTITIES: &str = "SELECT string_agg(relreplident::text, '' ORDER BY reln
     WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' AND relpersistence = 'p'";
 
 as_both_accounts!(
-    publishing_every_table_fails_no_write_and_removal_restores_the_identities,
+    a_publication_breaks_no_write_and_removing_it_restores_replica_identities,
     ddl_changes_the_fingerprint_and_maintenance_does_not,
     a_locked_table_is_waited_for_without_blocking_the_tenant,
-    a_slot_matches_its_snapshot_and_a_gap_is_found,
+    a_slot_starts_at_its_snapshot_and_a_gap_is_detected,
     a_truncate_between_the_snapshot_and_pg_dump_is_noticed,
     updates_succeed_when_the_tenant_also_has_a_change_stream,
 );
 
-/// A tenant with this schema, its source, and a session of its tables' owner.
+/// Creates a tenant with this schema. Returns the tenant, a `Source` for moving it, and a session of the role that
+/// owns the tables.
 async fn prepare(postgres: &Postgres, schema: &str) -> (Tenant, Source, PgConnection) {
     let tenant = postgres.tenant().await;
     let source = Source::of_tenant(&postgres.server, &tenant.spec.id, NAME);
@@ -81,7 +82,7 @@ async fn write_to_each(session: &mut PgConnection) {
     }
 }
 
-/// The tags of the next changes of rows.
+/// Reads the next `count` row changes, and returns their `pgoutput` message tags, such as `I` for an insert.
 async fn changes(connection: &mut Connection, count: usize) -> String {
     let mut tags = String::new();
     let reading = async {
@@ -97,7 +98,7 @@ async fn changes(connection: &mut Connection, count: usize) -> String {
     tags
 }
 
-async fn publishing_every_table_fails_no_write_and_removal_restores_the_identities(postgres: &Postgres) {
+async fn a_publication_breaks_no_write_and_removing_it_restores_replica_identities(postgres: &Postgres) {
     let (tenant, source, mut owner) = prepare(postgres, SCHEMA).await;
     let listed = tables::list(&mut owner).await.unwrap();
     let names = |tables: &[tables::Table]| tables.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
@@ -280,13 +281,14 @@ async fn a_truncate_between_the_snapshot_and_pg_dump_is_noticed(postgres: &Postg
     assert_eq!(error.code(), dump::TABLE_LOCKED);
 }
 
-async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
+async fn a_slot_starts_at_its_snapshot_and_a_gap_is_detected(postgres: &Postgres) {
     let schema = "CREATE TABLE churn (n int PRIMARY KEY); INSERT INTO churn VALUES (1)";
     let (tenant, source, mut owner) = prepare(postgres, schema).await;
     publication::create(&source, &Progress::default()).await.unwrap();
     let mut admin = source.admin().await.unwrap();
 
-    // The table has one row at every commit, and looks empty in a snapshot from before a TRUNCATE.
+    // The table has one row at every commit. But TRUNCATE is not MVCC-safe: a snapshot taken before a TRUNCATE would
+    // see an empty table afterwards.
     let truncating = async {
         loop {
             run(&mut owner, "TRUNCATE churn; INSERT INTO churn VALUES (1)").await.unwrap();
@@ -313,7 +315,8 @@ async fn a_slot_matches_its_snapshot_and_a_gap_is_found(postgres: &Postgres) {
     assert_eq!(counted[0].rows, 1);
     start.connection.start(NAME, start.lsn).await.unwrap();
     assert_eq!(changes(&mut start.connection, 1).await, "I");
-    // An idle source sends only a few unsolicited keepalives.
+    // An idle source sends only a few keepalives unasked, so this loop finishes only if the source answers the
+    // requests.
     for _ in 0..10 {
         start.connection.request_keepalive().await.unwrap();
         loop {

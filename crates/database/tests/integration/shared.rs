@@ -26,7 +26,7 @@ const FOREIGN_STATE: &str = "SELECT concat(datname, datdba, datacl, datallowconn
         FROM pg_authid r WHERE rolname ~ '^t_00000000000[12]' ORDER BY 1";
 
 #[tokio::test]
-async fn a_superuser_does_everything_on_a_shared_server_and_changes_nothing_foreign() {
+async fn features_work_for_a_superuser_on_a_shared_server_and_change_no_foreign_object() {
     let postgres = &Postgres::start(Account::SharedSuperuser).await;
     foreign_objects_are_never_changed(postgres).await;
     crate::logins::a_login_works_until_it_is_disabled(postgres).await;
@@ -41,11 +41,12 @@ async fn a_superuser_does_everything_on_a_shared_server_and_changes_nothing_fore
 }
 
 #[tokio::test]
-async fn an_ordinary_account_changes_nothing_foreign() {
+async fn an_ordinary_account_changes_no_foreign_object() {
     foreign_objects_are_never_changed(&Postgres::start(Account::Ordinary).await).await;
 }
 
-/// The account itself creates the foreign objects, so its privileges would allow it to change them.
+/// Foreign objects are databases and roles that do not belong to the cluster. The account itself creates them here, so
+/// it has the privileges to change them, and only Reeve's own check protects them.
 async fn foreign_objects_are_never_changed(postgres: &Postgres) {
     let server = &postgres.server;
     let (one, two) = (spec(TenantId::from_random(1)), spec(TenantId::from_random(2)));
@@ -95,7 +96,7 @@ async fn foreign_objects_are_never_changed(postgres: &Postgres) {
 }
 
 #[tokio::test]
-async fn two_clusters_share_a_server_with_one_account_or_two() {
+async fn clusters_share_a_server_with_the_same_or_different_accounts() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (first, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let id = &tenant.spec.id;
@@ -182,14 +183,14 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
         migrator::open(server, id).await.unwrap();
     }
 
-    // If a grant that Reeve cannot revoke remains, the database is not reported as closed.
+    // Closing the database fails if the tenant can still connect through a grant that Reeve cannot revoke.
     let detour = format!("CREATE ROLE detour ROLE {id}_a; GRANT CONNECT ON DATABASE {id} TO detour");
     postgres.as_operator(&detour).await;
     assert_eq!(code(admission::set(server, id, false).await), "ADMISSION");
 }
 
 #[tokio::test]
-async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dropped() {
+async fn large_objects_and_default_privileges_in_other_databases_do_not_block_dropping_a_tenant() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (server, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let (id, login) = (&tenant.spec.id, wanted(&tenant, Access::ReadWrite));
@@ -200,7 +201,8 @@ async fn what_a_tenant_leaves_in_other_databases_does_not_keep_it_from_being_dro
         let leave = "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC; SELECT lo_create(0)::text";
         run(&mut session, leave).await.unwrap();
     }
-    // REASSIGN OWNED would give the tenant this database.
+    // A personal login that owns a database cannot be removed, because REASSIGN OWNED would give that database to the
+    // tenant.
     let personal_role = login.role.as_str();
     postgres.as_operator(&format!("CREATE DATABASE copy OWNER {personal_role}")).await;
     expiring::disable(server, &login.role, 0).await.unwrap();
@@ -264,8 +266,8 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     assert_eq!(code(lock.check().await), NOT_PRIMARY);
     assert!(provision::exists(&first.observer(), id).await.unwrap());
 
-    // A restarted agent takes the lock with the same epoch. Dropping its earlier `Lock` afterwards must not release the
-    // new one.
+    // A restarted agent takes the lock with the same epoch, and then takes it once more. Dropping the earlier `Lock`
+    // value must not release the newer lock.
     let third = agent().await;
     let earlier = Lock::take(&third, 6).await.unwrap();
     assert!(second_lock.check().await.is_err());
@@ -273,7 +275,7 @@ async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothi
     drop(earlier);
     third.in_one_transaction("postgres", &change).await.unwrap();
 
-    // However busy it was, an idle agent holds few connections.
+    // After a burst of work, an idle agent keeps only a few connections open.
     let busy = |server: Server| async move {
         sqlx::query("SELECT pg_sleep(0.2)").execute(&server).await.unwrap();
     };
@@ -338,7 +340,8 @@ fn code<T>(result: Result<T, Error>) -> String {
     result.map(drop).unwrap_err().code().to_owned()
 }
 
-/// PostgreSQL closes sessions and reloads its settings in the background.
+/// Waits until the condition is true. Tests have to wait because PostgreSQL closes sessions and reloads its settings
+/// in the background.
 async fn until(mut holds: impl AsyncFnMut() -> bool) {
     let waiting = async {
         while !holds().await {

@@ -12,7 +12,8 @@ use crate::identifiers::{Ident, RoleSuffix, literal, quoted};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// The extension `$1` and, with `$2` (CASCADE), those it requires: whether each needs a superuser, and its fixed schema.
+/// Selects the extension `$1`. If `$2` (CASCADE) is true, it also selects the extensions that `$1` requires. Each row
+/// has the extension's name, whether it needs a superuser, and its fixed schema.
 const AVAILABLE: &str = "
     WITH RECURSIVE available AS MATERIALIZED (
         SELECT v.* FROM pg_available_extension_versions v
@@ -43,7 +44,8 @@ impl Created {
     }
 }
 
-/// Refuses extensions that are not allowed or not installed, and creates those that PostgreSQL does not mark as trusted.
+/// Checks the extensions that the migrations create, and fails if one is not allowed or not installed. Creates in
+/// advance the extensions that PostgreSQL does not mark as trusted.
 pub async fn prepare(
     server: &Server,
     tenant: &TenantId,
@@ -95,7 +97,8 @@ pub async fn create_if_privileged(
     }
 }
 
-/// Returns the extension's schema if the agent has to create the extension, and `None` if the file can.
+/// Returns the extension's schema if the agent has to create the extension. Returns `None` if the migration file can
+/// create the extension itself.
 async fn check(
     session: &mut PgConnection,
     extension: &Extension,
@@ -145,7 +148,7 @@ async fn create(
     let mut statements =
         vec!["SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '1500ms'".to_owned()];
     if server.capabilities().has(Capability::LogSettings) {
-        // PostGIS refuses to install while pgaudit would log each statement of its script.
+        // PostGIS refuses to install if pgaudit is set to log each statement of the installation script.
         statements.insert(0, "SET LOCAL pgaudit.log = 'none'".to_owned());
     }
     if !schema.starts_with("pg_") {
@@ -160,12 +163,14 @@ async fn create(
     statements.extend([SET_ASIDE.replace("$schema", &literal(schema)), create, PUT_BACK.to_owned()]);
     // Several statements in one message are one transaction.
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n"))).execute(session).await;
-    // An account that is not a superuser still tries, because some providers let it create these extensions. If that
-    // fails, the message explains why.
+    // The statements run even if the account is not a superuser, because some providers let such an account create
+    // these extensions. If they fail, the error message explains that a superuser may be needed.
     let what = match server.capabilities().has(Capability::UntrustedExtensions) {
         true => what,
         false => {
-            format!("{what}, which only a superuser can create unless the provider allows it to the account")
+            format!(
+                "{what}, which only a superuser can create unless the provider allows the account to do so"
+            )
         }
     };
     created.map(drop).map_err(|error| describe(error).of(what))

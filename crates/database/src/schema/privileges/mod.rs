@@ -19,7 +19,7 @@ use crate::roles::{create_if_missing, joined};
 use crate::server::Server;
 
 /// Selects `(target, privilege, owner)` for each privilege on the tenant's objects that `$role` lacks.
-/// `$history` holds the migration tool's tables, which are only read.
+/// `$history` lists the migration tool's history tables, on which the role needs only read access.
 const MISSING: &str = include_str!("missing.sql");
 const MATERIALIZED_VIEWS: &str = include_str!("materialized_views.sql");
 const BEFORE: &str = include_str!("before.sql");
@@ -27,13 +27,13 @@ const AFTER: &str = include_str!("after.sql");
 const OWNER_LACKS: &str = include_str!("owner_lacks.sql");
 const DEFAULTS: &str = include_str!("defaults.sql");
 const CURRENT: &str = include_str!("current.sql");
-/// The options that are in force in the database; null if it has none yet.
+/// An SQL expression for the privilege options that are in force in the database. Null if no options are stored yet.
 pub(crate) const STATE: &str =
     "substring(obj_description(to_regnamespace('_reeve'), 'pg_namespace') FROM '^[{].*')::jsonb";
 const OWN_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 
-/// Tables on which row-level security hides every row from the role `$1`, because no policy applies to it. With `$2`, only
-/// those without any policy.
+/// Selects the tables on which row-level security hides every row from the role `$1`, because no policy applies to
+/// that role. If `$2` is true, it selects only tables that have no policy at all.
 const WITHOUT_POLICY: &str = "
     SELECT c.oid::regclass::text FROM pg_class c WHERE c.relrowsecurity AND NOT c.relispartition
         AND (c.relforcerowsecurity OR NOT pg_has_role($1, c.relowner, 'USAGE'))
@@ -43,7 +43,7 @@ const WITHOUT_POLICY: &str = "
             AND CASE r.role WHEN 0 THEN true ELSE pg_has_role($1, r.role, 'USAGE') END))
     ORDER BY 1";
 
-/// Puts the channel's options in force. Call it before any file runs, in a session that acts as the owner.
+/// Applies the channel's privilege options. Call it before any file runs, in a session that acts as the owner role.
 pub async fn prepare(
     server: &Server,
     session: &mut PgConnection,
@@ -74,13 +74,13 @@ pub async fn prepare(
     let before = filled(BEFORE, setup)
         .replace("$wanted", &wanted)
         .replace("$missing", &missing(&Ident::of(tenant), setup));
-    // Use a short lock timeout. Creating a policy locks its table, and the tenant's queries would queue behind the
-    // wait.
+    // Use a short lock timeout. Creating a policy needs a lock on the table, and the tenant's queries are blocked
+    // while this session waits for that lock.
     run(session, format!("SET LOCAL lock_timeout = '1s'; {OWN_PATH}; {before}; {}", grant_statements(setup)))
         .await
 }
 
-/// Creates the role of read-only logins, for grants and policies that name it.
+/// Creates the tenant's reader role, which read-only logins use, so that grants and policies can name it.
 pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let create = create_if_missing(Ident::reader(tenant).as_str(), &joined(server, "NOLOGIN"));
     if !server.is_shared() {
@@ -103,7 +103,7 @@ pub fn grant_statements(setup: &Setup) -> String {
     sql
 }
 
-/// Several statements in one message are one transaction.
+/// Runs `sql` in one transaction: PostgreSQL treats several statements in one message as a single transaction.
 async fn run(session: &mut PgConnection, sql: String) -> Result<(), Error> {
     let granted = sqlx::raw_sql(tenants_own(sql)).execute(session).await;
     granted.map(drop).map_err(|error| Error::from(error).of("granting privileges to the tenant's login"))
@@ -120,7 +120,7 @@ pub(crate) fn copy_defaults(owner: &Ident) -> String {
     execute_each(&format!("SELECT give FROM ({}) AS d", DEFAULTS.replace("$role", &literal(owner.as_str()))))
 }
 
-/// SQL that leaves the current role with PostgreSQL's own default privileges.
+/// SQL that resets the current role's default privileges to PostgreSQL's built-in defaults.
 pub(crate) fn clear_defaults() -> String {
     execute_each(&format!("SELECT take FROM ({}) AS d", DEFAULTS.replace("$role", "current_user")))
 }
@@ -131,7 +131,8 @@ fn execute_each(query: &str) -> String {
     )
 }
 
-/// SQL, one text for each object, that copies the privileges of the tenant's database to one of its side databases.
+/// SQL that copies the privileges in the tenant's database to one of the tenant's side databases. There is one string
+/// for each object.
 pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, Error> {
     let defaults = DEFAULTS.replace("$role", &literal(Ident::role(tenant, RoleSuffix::Ddl).as_str()));
     let query =
@@ -162,10 +163,12 @@ pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String
     Ok(statements.iter().map(block).collect())
 }
 
-/// Checks in the catalogs that `login` lacks only what a file has revoked or not granted.
+/// Checks in the catalogs that `login` has its privileges. A privilege may be missing only because a migration file
+/// revoked it or did not grant it.
 pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &Setup) -> Result<(), Error> {
     let mut session = server.control(tenant.as_str()).await?;
-    // On a shared server, the provider's template0 may bring objects of its own.
+    // Check only objects that Reeve's roles own. On a shared server, the provider's template0 may contain other
+    // objects.
     let is_ours = server.fill("owner IN {our_roles}").0;
     let sql = format!(
         "SELECT privilege || ' on ' || target FROM ({}) AS m \
@@ -182,7 +185,7 @@ pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &S
     check_policies(&mut session, login.as_str(), setup).await
 }
 
-/// Refuses a table on which row-level security hides every row from `role`.
+/// Fails if row-level security hides every row of some table from `role`.
 pub async fn check_policies(session: &mut PgConnection, role: &str, setup: &Setup) -> Result<(), Error> {
     if setup.without_policies == Some(WithoutPolicies::Deny) {
         return Ok(());
@@ -209,7 +212,7 @@ fn missing(role: &Ident, setup: &Setup) -> String {
     MISSING.replace("$role", &literal(role.as_str())).replace("$history", &history_tables(setup))
 }
 
-/// An array of OIDs, with a null for a table that does not exist.
+/// An SQL array of the history tables' OIDs, with a null for a table that does not exist.
 fn history_tables(setup: &Setup) -> String {
     let tables: Vec<String> =
         setup.history_tables().iter().map(|table| format!("to_regclass({})", literal(table))).collect();

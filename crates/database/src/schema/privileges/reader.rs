@@ -4,7 +4,8 @@ use super::STATE;
 
 const GRANTS: &str = include_str!("reader_grants.sql");
 
-/// SQL that updates the reader role's privileges, if the tenant has that role. It ends each migration's transaction.
+/// SQL that updates the reader role's privileges, if the tenant has that role. It runs at the end of each migration's
+/// transaction.
 pub(crate) fn grant_statement() -> String {
     let grants = grants();
     format!(

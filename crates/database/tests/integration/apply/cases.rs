@@ -2,9 +2,10 @@
 
 pub struct Case {
     pub name: &'static str,
-    /// Runs in both databases.
+    /// SQL that creates the tables. It runs in both the source and the copy.
     pub tables: &'static str,
-    /// Each runs on the source in a transaction of its own. `large(x)` is a text that is stored out of line.
+    /// Each change runs on the source in a transaction of its own. `large(x)` returns a text that is stored out of
+    /// line.
     pub changes: &'static [&'static str],
 }
 
@@ -187,7 +188,7 @@ pub const CASES: &[Case] = &[
     },
 ];
 
-/// Only an account with the capability `bypass_rls` can load such a table.
+/// Only an account with the capability `bypass_rls` can load a table with forced row security.
 pub const FORCED_ROW_SECURITY: Case = Case {
     name: "secured",
     tables: "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 1), (2, 2);

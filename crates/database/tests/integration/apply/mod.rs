@@ -1,4 +1,4 @@
-//! Applies what a source's `pgoutput` sends to a copy, and finishes the copy.
+//! Tests the target side of a move: applying the source's `pgoutput` messages to a copy, and finishing that copy.
 
 mod cases;
 
@@ -25,7 +25,8 @@ const COMMON: &str = "CREATE EXTENSION citext SCHEMA public; \
     AS 'SELECT string_agg(md5(n || ''/'' || $1), '''') FROM generate_series(1, 400) n'";
 const CHANGES: &str = "SELECT data FROM pg_logical_slot_get_binary_changes('test', NULL, NULL, \
     'proto_version', '1', 'publication_names', 'test')";
-/// A line for the rows of each table, and for each object that the applier turns off for a while.
+/// Selects one line per table, with a count and a hash of its rows. It also selects one line per trigger, rule and
+/// constraint, because the applier turns these off for a while.
 const CONTENTS: &str = "WITH ours AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|_reeve|information_schema)') \
     SELECT oid::regclass || ' ' || query_to_xml(format('SELECT count(*), md5(string_agg(line, '' '' ORDER BY line)) \
         FROM (SELECT ROW(t.*)::text COLLATE \"C\" AS line FROM ONLY %s t) lines', oid::regclass), false, true, '') \
@@ -37,10 +38,10 @@ const CONTENTS: &str = "WITH ours AS (SELECT oid FROM pg_namespace WHERE nspname
 
 as_both_accounts!(
     every_kind_of_table_stays_equal,
-    only_a_complete_copy_is_finished_and_the_moves_objects_are_removed,
+    finishing_needs_a_complete_copy_and_removes_temporary_objects,
 );
 
-/// A source and its copy, on one server.
+/// A source database and its copy, on one server.
 struct Pair {
     tenant: Tenant,
     name: String,
@@ -125,7 +126,7 @@ impl Pair {
         result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
-    /// What the source has sent since the last call.
+    /// The messages that the source has sent since the last call.
     async fn messages(&mut self) -> Vec<Vec<u8>> {
         sqlx::query_scalar(CHANGES).fetch_all(&mut self.source).await.unwrap()
     }
@@ -152,7 +153,8 @@ async fn push(applier: &mut Applier, messages: &[Vec<u8>]) -> Result<(), Error> 
 
 async fn every_kind_of_table_stays_equal(postgres: &Postgres) {
     let forced = postgres.is_superuser.then_some(&FORCED_ROW_SECURITY);
-    // Each case runs twice: with a commit for each of its transactions, and with one for all.
+    // Each case runs twice. In the first run, the applier commits after each change. In the second, it commits only
+    // after the last change.
     let runs = CASES.iter().chain(forced).flat_map(|case| {
         [true, false].map(|commits_each| (case, format!("{}_{commits_each}", case.name), commits_each))
     });
@@ -213,7 +215,7 @@ async fn a_change_is_applied_once_and_only_by_the_latest_applier() {
     assert_eq!(second.flush(stored + 8).await.unwrap(), stored + 8);
     let mut session = login::connect(&pair.options).await.unwrap();
     assert_eq!(position::read(&mut session).await.unwrap().lsn, stored + 8);
-    // An applier whose session was not ended is still refused.
+    // A replaced applier is refused even if its session was not terminated.
     run(&mut session, "UPDATE _reeve_move.position SET token = 'another'").await.unwrap();
     pair.change("public", "INSERT INTO log VALUES (3)").await;
     let error = pair.catch_up(&mut second).await.unwrap_err();
@@ -271,7 +273,7 @@ async fn large_transactions_tables_and_values_take_linear_time() {
     pair.assert_equal().await;
 }
 
-async fn only_a_complete_copy_is_finished_and_the_moves_objects_are_removed(postgres: &Postgres) {
+async fn finishing_needs_a_complete_copy_and_removes_temporary_objects(postgres: &Postgres) {
     let tables = "CREATE UNLOGGED TABLE cache (n int); ALTER TABLE cache ADD CHECK (n > 0) NOT VALID; \
         CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''fired''; END'; \
         CREATE TRIGGER refuse BEFORE INSERT ON cache EXECUTE FUNCTION refuse(); ALTER TABLE cache ENABLE ALWAYS TRIGGER refuse; \

@@ -4,11 +4,11 @@ use reeve_domain::backup::mask::rules::Fake;
 
 use super::keyed::Key;
 
-/// The maximum length of a fake address: the longest first name, a dot, the random letters and the domain.
+/// The maximum length of a fake e-mail address: the longest first name, a dot, the random letters and the domain.
 pub(super) const EMAIL_CHARS_MAX: usize = 6 + 1 + EMAIL_LETTERS + EMAIL_DOMAIN.len();
-/// Gives 75 bits, so that even a billion addresses are unlikely to contain a duplicate.
+/// 16 random letters give 75 bits, so even a billion addresses are unlikely to contain a duplicate.
 const EMAIL_LETTERS: usize = 16;
-/// Reserved, so no mail to it is delivered.
+/// This domain is reserved for examples, so mail to it is never delivered.
 const EMAIL_DOMAIN: &str = "@example.com";
 
 #[rustfmt::skip]
@@ -41,7 +41,7 @@ const VI_FAMILY_NAMES: [&str; 20] = [
     "Nguyễn", "Trần", "Lê", "Phạm", "Hoàng", "Huỳnh", "Phan", "Vũ", "Võ", "Đặng", "Bùi", "Đỗ", "Hồ", "Ngô", "Dương", "Lý",
     "Đinh", "Trịnh", "Đoàn", "Lâm",
 ];
-/// Middle names and given names that go together: those of women, and those of men.
+/// Middle names and the given names that go with them. The first pair of lists is for women, and the second for men.
 #[rustfmt::skip]
 const VI_NAMES: [([&str; 6], [&str; 20]); 2] = [
     (["Thị", "Ngọc", "Thu", "Thanh", "Kim", "Mỹ"], [
@@ -54,8 +54,8 @@ const VI_NAMES: [([&str; 6], [&str; 20]); 2] = [
     ]),
 ];
 
-/// Writes a fake value, truncated to `length` characters. Values that differ only in case or in trailing spaces get the
-/// same one.
+/// Writes a fake value, truncated to `length` characters. Inputs that differ only in case or in trailing spaces get
+/// the same fake value.
 pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, out: &mut String) {
     let (value, start) = (value.trim_end_matches(' '), out.len());
     let lower = value.to_lowercase();
@@ -80,7 +80,8 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
         Fake::Email => {
             out.extend(draws.pick(&FIRST_NAMES).chars().map(|c| c.to_ascii_lowercase()));
             out.push('.');
-            // Addresses that differ only in case still differ in case afterwards, as a unique index on `text` requires.
+            // If two real addresses differ only in case, their fakes must also differ in case. Otherwise they would
+            // violate a unique index on a `text` column.
             let mut cases = (lower != value).then(|| key.draws(b'c', value));
             for _ in 0..EMAIL_LETTERS {
                 let is_upper = cases.as_mut().is_some_and(|cases| cases.below(2) == 1);
@@ -101,7 +102,7 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
     }
 }
 
-/// Keeps the layout and a prefix such as `+8` or `0`, and permutes the rest.
+/// Writes a fake phone number. It keeps the punctuation and a prefix such as `+8` or `0`, and permutes the rest.
 pub(super) fn phone(key: &Key, value: &str, out: &mut String) {
     let prefix = match value.as_bytes() {
         [b'+', b'0'..=b'9', ..] => 2,

@@ -1,6 +1,7 @@
-//! Masks a JSON document by path. An object's member that no path names is removed, together with its key.
+//! Masks a JSON document with one rule per path. If no path covers a member of an object, both its key and its value
+//! are removed.
 //!
-//! It copies text instead of building a tree, so that a kept number loses no digit.
+//! This module copies the document's text instead of building a tree, so that a kept number retains all its digits.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ impl Node {
     pub(super) fn new(paths: &Paths) -> Node {
         let mut root = Node::default();
         for (path, rule) in paths {
-            // A value below this depth is never reached.
+            // Cut off very long paths, because masking never goes deeper than `DEPTH_MAX`.
             let keys = path.split('.').take(DEPTH_MAX + 2);
             let leaf = keys.fold(&mut root, |node, key| node.members.entry(key.to_owned()).or_default());
             leaf.rule = Some(rule.clone());
@@ -40,7 +41,7 @@ impl Node {
         root
     }
 
-    /// `None`: the text is not JSON, or is nested too deeply.
+    /// Appends the masked document to `out`. Returns `None` if `text` is not JSON, or is nested too deeply.
     pub(super) fn write(&self, key: &Key, text: &str, subject: &str, out: &mut String) -> Option<()> {
         let mut document = Document { key, subject, rest: text, out };
         document.value(self, 0)?;
@@ -103,8 +104,8 @@ impl<'a> Document<'a> {
         Some(())
     }
 
-    /// Masks a scalar. `None` means that it becomes null, which includes a value of a kind that the rule does not
-    /// support.
+    /// Masks a scalar. Returns `None` if the value must become null, for example because the rule does not support its
+    /// type.
     fn scalar(&self, rule: &Rule, token: &str) -> Option<String> {
         let is_string = token.starts_with('"');
         let quoted = |text: &str| serde_json::to_string(text).ok();
@@ -117,7 +118,7 @@ impl<'a> Document<'a> {
         };
         let kind = match (rule, is_string) {
             (Rule::Hash, false) => Kind::Integer,
-            // Hash a UUID as a `uuid` column would, so that the two still join.
+            // Hash a UUID the same way as in a `uuid` column, so that joins with such a column still work.
             (Rule::Hash, true) if text.len() == 36 && uuid::Uuid::try_parse(&text).is_ok() => Kind::Uuid,
             (Rule::Hash | Rule::Fake(_), true) => Kind::Text,
             (Rule::Shift { .. }, true) if dates::is_iso(&text) => Kind::Date,
@@ -167,7 +168,7 @@ impl<'a> Document<'a> {
     }
 }
 
-/// Whether it is JSON other than a string, such as `0`, `true` or `[]`.
+/// Whether `text` is a JSON value other than a string, such as `0`, `true` or `[]`.
 fn is_literal(text: &str) -> bool {
     serde_json::from_str::<serde_json::Value>(text).is_ok_and(|value| !value.is_string())
 }

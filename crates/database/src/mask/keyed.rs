@@ -1,8 +1,8 @@
 //! Keyed permutations that preserve a value's length and form. The result fits every column that the original fits, and
 //! distinct values stay distinct.
 //!
-//! They are Feistel networks over SipHash. The values cannot be read without the key, but this is not a certified
-//! cipher.
+//! The permutations are Feistel networks over SipHash. The original values cannot be recovered without the key, but
+//! this is not a certified cipher.
 
 use std::fmt::Write;
 use std::hash::Hasher;
@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 const ROUNDS: u8 = 8;
-/// Characters below this are looked up in [`ALPHABETS`].
+/// Non-ASCII characters below this code point are looked up in [`ALPHABETS`].
 const TABLES_END: u32 = 0x2000;
 const CHINESE: (u32, u32) = (0x4e00, 0xa000);
 const KOREAN: (u32, u32) = (0xac00, 0xd780);
 
-/// Two alphabets of non-ASCII characters: the lower-case letters that have exactly one upper-case form, and the
-/// characters that are neither such a letter nor its upper-case form.
+/// Two alphabets of non-ASCII characters. The first has the lower-case letters that have exactly one upper-case form.
+/// The second has all other characters, except the upper-case forms of those letters.
 static ALPHABETS: LazyLock<[Vec<char>; 2]> = LazyLock::new(|| {
     let all = || (0x80..TABLES_END).filter_map(char::from_u32);
     let letters: Vec<char> = all().filter(|c| upper_of(*c).is_some()).collect();
@@ -171,14 +171,15 @@ impl Key {
         }
     }
 
-    /// How many days the dates of a subject move: 1 to `days`, in either direction.
+    /// The number of days by which the dates of a subject are shifted: 1 to `days`, in either direction. The subject
+    /// is the value of the rule's `by` column, such as a patient's id.
     pub(super) fn offset(&self, subject: &str, days: u32) -> i64 {
         let mut draws = self.draws(b's', &subject.trim_end_matches(' ').to_lowercase());
         let sign = i64::from(draws.below(2)) * 2 - 1;
         sign * i64::from(1 + draws.below(days))
     }
 
-    /// Picks one of `count` results for a subject's value.
+    /// Derives a number below `count` from the subject and the value.
     pub(super) fn step(&self, subject: &str, value: &str, count: u128) -> u128 {
         let mut hasher = self.hasher(b'z');
         hasher.write(value.as_bytes());
@@ -193,7 +194,7 @@ impl Draws {
         Draws { key, seed, current: seed as u64, bits: u64::BITS, count: 0 }
     }
 
-    /// `bound` is at most 2^16.
+    /// Draws a number below `bound`, which must be at most 2^16.
     pub(super) fn below(&mut self, bound: u32) -> u32 {
         let needed = u32::BITS - bound.leading_zeros();
         // Keep 8 spare bits, so that the last number drawn from a 64-bit word is as uniform as the first.
@@ -214,8 +215,8 @@ impl Draws {
     }
 }
 
-/// The range within which a magnitude is permuted. Magnitudes up to 9,999 share one range. A larger one stays among the
-/// numbers that have as many digits and fit the same integer types.
+/// The range within which a magnitude is permuted. Magnitudes from 1 to 9,999 share one range. A larger magnitude
+/// keeps its number of digits, and still fits the same integer types.
 pub(super) fn band(magnitude: u64, is_negative: bool) -> (u64, u64) {
     let (mut low, mut high) = match magnitude {
         0 => (0, 0),

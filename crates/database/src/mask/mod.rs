@@ -1,7 +1,7 @@
-//! Replaces a tenant's values by the rules of a masked copy, export or change stream.
+//! Masks a tenant's values according to the rules of a masked copy, export or change stream.
 //!
-//! A result depends only on the key, the rule and the value, so equal values stay equal across tables and types. No
-//! message of this module quotes a value.
+//! A result depends only on the key, the rule and the value, so equal values stay equal across tables and types. This
+//! module's error messages never quote a value.
 
 mod array;
 pub(crate) mod check;
@@ -31,17 +31,17 @@ use crate::error::Error;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Column {
     pub name: String,
-    /// As `format_type` prints it, such as `character varying(20)[]`. For a domain, that of its base type.
+    /// The type as `format_type` prints it, such as `character varying(20)[]`. For a domain, this is the base type.
     pub type_name: String,
 }
 
-/// Rules with their key.
+/// A set of masking rules, with the secret key that they use.
 pub struct Masker {
     rules: Rules,
     key: Key,
 }
 
-/// Masks the values of one table, whose columns it knows by their position.
+/// Masks the values of one table. Columns are identified by their position.
 pub struct TableMasker {
     table: String,
     key: Key,
@@ -53,13 +53,13 @@ struct ColumnMasker {
     name: String,
     rule: Rule,
     of_type: Type,
-    /// The position of the column that decides how far a date or a number moves.
+    /// The position of the column that determines how far a date or a number is shifted.
     by: Option<usize>,
     /// The paths of the rule `json`.
     paths: Option<json::Node>,
 }
 
-/// Why rules cannot be used. Columns are named `schema.table.column`.
+/// The reasons why a set of rules cannot be used. Columns are named `schema.table.column`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Problems {
     pub without_rule: Vec<String>,
@@ -77,7 +77,8 @@ impl Masker {
         })
     }
 
-    /// Whether two maskers agree on every column of `schema.table` for which both have a rule.
+    /// Whether two maskers have the same rules for `table`, which is given as `schema.table`. A column is ignored
+    /// unless both maskers have a rule for it.
     pub fn agrees_with(&self, other: &Masker, table: &str) -> bool {
         match (self.rules.tables.get(table), other.rules.tables.get(table)) {
             (Some(TableRule::Columns(own)), Some(TableRule::Columns(others))) => {
@@ -133,12 +134,13 @@ impl TableMasker {
         self.columns.is_none()
     }
 
-    /// The position of the column that decides how far the value at `position` moves.
+    /// The position of the column that determines how far the value at `position` is shifted.
     pub fn subject_of(&self, position: usize) -> Option<usize> {
         self.columns.as_ref()?.get(position)?.by
     }
 
-    /// Masks the value at `position` of a row, which holds every column's unmasked value as text. `None` is NULL.
+    /// Masks the value at `position` in `row`. The row holds every column's unmasked value as text, with `None` for
+    /// NULL.
     pub fn mask(&self, position: usize, row: &[Option<&str>]) -> Result<Option<String>, Error> {
         let column = self.columns.as_ref().and_then(|columns| columns.get(position));
         let (Some(column), Some(Some(value))) = (column, row.get(position)) else {
@@ -202,7 +204,7 @@ impl ColumnMasker {
     }
 }
 
-/// Masks one value of a column, an array or a document. `None`: it does not have the form of its type.
+/// Masks one column value, array element or JSON scalar. Returns `None` if the value cannot be parsed as its type.
 fn write_value(
     key: &Key,
     rule: &Rule,

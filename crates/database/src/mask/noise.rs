@@ -19,7 +19,7 @@ pub(super) enum Capacity {
         precision: i32,
         scale: i32,
     },
-    /// Up to this magnitude, with any decimals.
+    /// Numbers up to this magnitude, with any number of decimal places.
     Float(f64),
     Unlimited,
 }
@@ -31,7 +31,7 @@ struct Number {
 }
 
 impl Capacity {
-    /// `None`: each value has as many decimals as it needs.
+    /// The type's number of decimal places, or `None` if that number is not fixed.
     pub(super) fn decimals(self) -> Option<i32> {
         match self {
             Capacity::Whole(_) => Some(0),
@@ -65,7 +65,7 @@ impl Capacity {
     }
 }
 
-/// `None`: the value is not a number.
+/// Adds noise to `value` and appends the result to `out`. Returns `None` if `value` is not a number.
 pub(super) fn write(
     key: &Key,
     noise: &Noise,
@@ -79,7 +79,7 @@ pub(super) fn write(
         return Some(());
     }
     let Number { mut units, mut scale } = Number::parse(value)?;
-    // A float prints 37.0 as 37. Add decimal places, so that a noise of 0.5 can still change it.
+    // PostgreSQL prints the float 37.0 as 37. Add decimal places, so that a noise of 0.5 can still change the value.
     if !noise.is_percent && scale >= 0 && noise.amount.decimals() > scale {
         units *= power(noise.amount.decimals() - scale);
         scale = noise.amount.decimals();
@@ -100,7 +100,7 @@ pub(super) fn write(
         -1 => (-largest, -1),
         _ => (0, 0),
     };
-    // Draw among the allowed values. Clamping a draw would pile results up at the bounds.
+    // Pick only from the allowed values. Picking from a wider range and clamping would pile results up at the bounds.
     let low = low.max(units - reach).max(min.map_or(low, |(_, min)| min));
     let high = high.min(units + reach).min(max.map_or(high, |(_, max)| max));
     let units = low + key.step(subject, value, high.abs_diff(low) + 1) as i128;
@@ -142,7 +142,7 @@ impl Number {
     }
 }
 
-/// In units of 10^-`scale`.
+/// Converts `number` to units of 10^-`scale`, rounding down.
 fn rounded_down(number: Decimal, scale: i32) -> i128 {
     let scaled = i128::from(number.0).saturating_mul(power(scale - Decimal::SCALE));
     scaled.max(-i128::MAX).div_euclid(power(Decimal::SCALE - scale))

@@ -10,7 +10,7 @@ use crate::error::Error;
 const NULL: &str = "\\N";
 
 impl TableMasker {
-    /// Masks complete rows, each with its line break. Also returns how many there are.
+    /// Masks complete rows, each of which must end in a line break. Returns the masked rows and their count.
     pub(crate) fn mask_rows(&self, rows: Vec<u8>) -> Result<(Vec<u8>, u64), Error> {
         let Some(columns) = &self.columns else {
             return Ok((Vec::new(), 0));
@@ -64,7 +64,7 @@ impl TableMasker {
     }
 }
 
-/// `COPY TO` writes no octal or hex escapes.
+/// Decodes a field's backslash escapes. Octal and hex escapes are not handled, because `COPY TO` never writes them.
 fn unescape(field: &str) -> Cow<'_, str> {
     if !field.contains('\\') {
         return Cow::Borrowed(field);

@@ -1,4 +1,4 @@
-//! Describes a dump's tables: their columns from a catalog, and their keys from the dump's own statements.
+//! Describes a dump's tables. The columns are read from PostgreSQL's catalog, and the keys from the dump's statements.
 //!
 //! The keys cannot come from the catalog, because a restore creates them only after it has loaded the rows.
 
@@ -41,16 +41,17 @@ pub struct Attribute {
     pub(super) not_null: bool,
     pub(super) is_generated: bool,
     pub(super) is_enum: bool,
-    /// Its base type is one of PostgreSQL's own.
+    /// The column's base type is built into PostgreSQL.
     pub(super) is_built_in: bool,
-    /// A `CHECK` or exclusion constraint, or the bounds of partitions, limit its values.
+    /// The column's values are limited by a `CHECK` constraint, an exclusion constraint or partition bounds.
     pub(super) has_check: bool,
-    /// The definitions of the `CHECK` constraints on it alone, including those of its domain.
+    /// The definitions of the `CHECK` constraints that involve only this column, including the constraints of its
+    /// domain.
     pub checks: Vec<String>,
     pub(super) sequences: Vec<String>,
-    /// A generated column, an index on an expression or a materialized view is computed from it.
+    /// The column is an input to a generated column, an expression index or a materialized view.
     pub(super) is_input: bool,
-    /// The columns from which it is generated.
+    /// The columns from which this column is generated.
     pub sources: Vec<String>,
 }
 
@@ -68,9 +69,9 @@ pub(super) struct UniqueKey {
 pub(super) struct ForeignKey {
     pub(super) table: String,
     pub(super) parent: String,
-    /// Each column with the one that it references.
+    /// Pairs of a column of `table` and the column of `parent` that it references.
     pub(super) columns: Vec<(String, String)>,
-    /// `MATCH FULL`: all of its columns are NULL, or none.
+    /// The key is `MATCH FULL`, so if one of its columns is NULL, all of them must be.
     pub(super) is_full: bool,
 }
 
@@ -105,7 +106,7 @@ impl Schema {
             let (own, root) = (format!("{schema}.{name}"), format!("{root_schema}.{root_name}"));
             let table = found.tables.entry(root.clone()).or_default();
             if own != root {
-                // A partition may be stricter than its table.
+                // A partition may have stricter constraints than its partitioned table.
                 if let Some(known) =
                     table.columns.iter_mut().find(|known| Some(&known.column.name) == column.as_ref())
                 {
@@ -133,7 +134,7 @@ impl Schema {
         Ok(found)
     }
 
-    /// Records the key that a statement of `pg_dump` adds, if it adds one.
+    /// If a `pg_dump` statement creates a unique or foreign key, records that key.
     pub(crate) fn add_key(&mut self, statement: &str) {
         let tokens: Vec<_> = Lexer::new(statement).filter(|token| token.class != Class::Comment).collect();
         // `pg_dump` writes keywords in upper case.
@@ -205,7 +206,7 @@ impl Schema {
 }
 
 impl Table {
-    /// Reeve's own record of migrations, which holds no tenant data and needs no rules.
+    /// Whether Reeve uses this table to record migrations. Such a table holds no tenant data and needs no rules.
     pub(super) fn is_ledger(&self) -> bool {
         self.schema == "_reeve" && ["schema_migrations", "migration_progress"].contains(&self.name.as_str())
     }

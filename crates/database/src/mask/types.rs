@@ -1,11 +1,12 @@
-//! Decides which rules fit which of PostgreSQL's types.
+//! Decides whether a masking rule can be used with a PostgreSQL type.
 
 use reeve_domain::backup::mask::rules::{Fake, Rule};
 
 use super::fake::EMAIL_CHARS_MAX;
 use super::noise::Capacity;
 
-/// The fewest digits with which a `numeric` can be hashed as an integer. A hash of a small integer can be up to 9,999.
+/// A `numeric` needs at least this many digits to be hashed as an integer, because even a small integer can hash to
+/// 9,999.
 const NUMERIC_DIGITS_MIN: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +26,13 @@ pub(super) struct Type {
     pub(super) kind: Kind,
     /// The maximum length of a text type, in characters.
     pub(super) length: Option<usize>,
-    /// `None`: it is not a number.
+    /// `None` if the type is not numeric.
     pub(super) capacity: Option<Capacity>,
     pub(super) is_array: bool,
 }
 
 impl Type {
-    /// Reads what `format_type` prints.
+    /// Parses a type name as `format_type` prints it.
     pub(super) fn parse(name: &str) -> Type {
         let element = name.strip_suffix("[]");
         let element_name = element.unwrap_or(name);

@@ -1,8 +1,8 @@
-//! Closes a tenant's database for the switch of a move, by taking `CONNECT` from the tenant's roles.
+//! Closes a tenant's database for the switch at the end of a move, by revoking `CONNECT` from the tenant's roles.
 //!
-//! The change is in the WAL, so a standby that is promoted has it too. The dump role keeps its own `CONNECT`, so that
-//! it can take the last backup. On a shared server, [`close`] and [`reopen`] are not used. There, the agent's admission
-//! logic changes `CONNECT` and sets [`MARK`].
+//! The revocation is in the WAL, so the database stays closed if a standby is promoted. The dump role keeps its own
+//! `CONNECT`, so that it can take the last backup. On a shared server, [`close`] and [`reopen`] are not used. There,
+//! the agent's admission logic changes `CONNECT` and sets [`MARK`].
 
 use std::time::Duration;
 
@@ -28,10 +28,11 @@ pub const LOGGING_IN: &str = "SELECT l.pid FROM pg_locks l JOIN pg_database d ON
     AND NOT EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = l.pid AND a.datid IS NOT NULL)";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A login that takes longer is stalling, as with `post_auth_delay`, and is ended.
+/// A backend that takes longer than this to log in is terminated. A client can stall its login with `post_auth_delay`,
+/// for example.
 const LOGIN_MAX: Duration = Duration::from_secs(1);
 const ENDING_MAX: Duration = Duration::from_secs(5);
-/// How long to wait for a superuser's session to end, so that a short script does not fail a move.
+/// How long to wait for a superuser's session to end, so that a short script does not cause a move to fail.
 const SUPERUSER_WAIT: Duration = Duration::from_secs(1);
 
 /// A regular expression for the names of the tenant's service, migration and personal logins.
@@ -49,7 +50,7 @@ pub async fn close(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     server.execute_ending_blockers("postgres", &statements).await
 }
 
-/// Changes nothing unless the tenant is marked as closed.
+/// Undoes [`close`]. Does nothing unless the tenant is marked as closed.
 pub async fn reopen(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     // Wait for the lock before reading the mark. A killed agent may have left a transaction that is still closing the
     // tenant.
@@ -80,7 +81,8 @@ pub fn keep_closed(tenant: &TenantId) -> Statement {
     admission::change(tenant, &if_closed, "false")
 }
 
-/// Ends the sessions of a closed tenant, also those that are just starting, and verifies that none can be opened.
+/// Ends the sessions of a closed tenant, including sessions that are still logging in. Then verifies that no new
+/// session can be opened.
 pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let (databases, logins) = ([tenant.as_str()], logins_of(tenant));
     let logging_in = || {
@@ -113,13 +115,14 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
     }
 }
 
-/// Fails if a person is connected to the database as the superuser of a server that the agent runs. Neither closing nor
-/// freezing would stop that session's writes.
+/// Fails if a person is connected to the tenant's database as the superuser. This applies to servers that the agent
+/// runs. Neither closing nor freezing the tenant would stop that session's writes.
 ///
-/// Ending the session would not help, because psql connects again. An emergency session that begins later is refused;
+/// Ending the session would not help, because psql reconnects. An emergency session that begins later is refused;
 /// see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // A person can change `application_name`, so look for every superuser session that lacks the agent's mark.
+    // A person can change `application_name`, so do not search for the name of emergency sessions. Instead, count
+    // every superuser session whose `application_name` lacks the agent's mark.
     let sessions = || {
         let query = "SELECT pid FROM pg_stat_activity \
             WHERE datname = $1 AND usename = $2 AND backend_type = 'client backend' AND application_name !~ $3";
@@ -153,8 +156,8 @@ pub fn is_moving_query() -> String {
     )
 }
 
-/// Verifies that no login of the tenant can connect. A `REVOKE` without effect raises only a warning, and an
-/// administrator may have granted `CONNECT` in another way.
+/// Verifies that no login of the tenant can connect. A successful `REVOKE` does not prove that, because it raises only
+/// a warning if it has no effect. An administrator may also have granted `CONNECT` in another way.
 async fn check_closed(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = "SELECT min(rolname::text) FROM pg_roles \
         WHERE rolname ~ $2 AND rolcanlogin AND has_database_privilege(oid, $1, 'CONNECT')";

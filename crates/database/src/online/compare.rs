@@ -1,7 +1,8 @@
 //! Compares a move's copy with its source at one WAL position, while the source keeps taking writes.
 //!
-//! A temporary slot gives a snapshot of the source and its exact position. The copy is brought to that position, and a
-//! snapshot of it is taken too. Applying changes resumes while both snapshots are hashed.
+//! Creating a temporary slot gives a snapshot of the source, with the snapshot's exact WAL position. Changes are
+//! applied up to that position, and then a snapshot of the copy is taken too. The move continues to apply changes
+//! while both snapshots are hashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::error::Error;
 use crate::identifiers::literal;
 use crate::progress::Progress;
 
-/// The code of the error for a copy that is not the same as its source.
+/// The error code for a copy that differs from its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
 /// Limits the list in a report line, because an operation's record truncates each such line at 400 bytes.
 pub(super) const LIST_BYTES_MAX: usize = 300;
@@ -37,13 +38,13 @@ const DEFINITION_TRIES: u32 = 20;
 const DEFINITION_PAUSE: Duration = Duration::from_millis(250);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-/// Whether a table was rewritten after the snapshot. `pg_class` shows the snapshot's file, and `pg_relation_filenode`
-/// the current one.
+/// Whether a table was rewritten after the snapshot. `pg_class` shows the table's file as of the snapshot, while
+/// `pg_relation_filenode` returns its current file.
 const IS_REWRITTEN: &str =
     "SELECT relfilenode IS DISTINCT FROM pg_relation_filenode(oid) FROM pg_class WHERE oid = $1::bigint::oid";
 
-/// Edits that make the query for definitions ignore what a move changes or copies later, and what PostgreSQL versions
-/// record differently.
+/// Text replacements for the query that reads the definitions. They make the query ignore properties that a move
+/// changes or copies later, and properties that differ between PostgreSQL versions.
 const ALWAYS: [(&str, &str); 6] = [
     ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
     ("concat(r.relpersistence, r.relreplident)", "r.relpersistence::text"),
@@ -64,7 +65,7 @@ const OF_IMPORT: [(&str, &str); 2] = [
 const BEFORE_15: (&str, &str) = ("i.indnullsnotdistinct", "false");
 const BEFORE_14: (&str, &str) = ("pg_get_function_sqlbody(f.oid)", "''");
 
-/// A table, or a partitioned table with its partitions, as each side has it.
+/// The same table on the source and on the target. A partitioned table includes its partitions.
 struct Pair {
     source: Relation,
     target: Relation,
@@ -123,7 +124,7 @@ pub(super) async fn run<S: Switch>(
     Ok(proof)
 }
 
-/// A report line that lists what was not checked, if anything.
+/// A report line that lists the unchecked items. Returns `None` if everything was checked.
 pub(super) fn not_checked(all: &[String]) -> Option<String> {
     (!all.is_empty()).then(|| format!("{NOT_CHECKED}{}", differences::list(all, LIST_BYTES_MAX)))
 }
@@ -160,7 +161,7 @@ pub(super) async fn hash(
     Ok(sum)
 }
 
-/// Returns the number of definitions.
+/// Compares the object definitions on both sides. Returns the number of definitions on the source.
 async fn compare_definitions(
     [source, target]: &mut [PgConnection; 2],
     is_import: bool,
@@ -216,7 +217,7 @@ async fn pair(
         match of_target.remove(&key(&source.name)) {
             None => differences.add(&source.label(), "is missing"),
             Some(target) if !source.columns.iter().all(|column| target.columns.contains(column)) => {
-                differences.add(&source.label(), "has other columns");
+                differences.add(&source.label(), "has different columns");
             }
             Some(mut target) => {
                 if source.is_computed {
@@ -232,8 +233,8 @@ async fn pair(
     Ok(pairs)
 }
 
-/// The tables to compare: those whose changes are applied. Reeve's own schema is left out, because the restore writes
-/// its ledger, and no migration runs during a move.
+/// The published tables, which are the ones to compare. Reeve's own schema is left out, because the restore writes the
+/// migration ledger there, and no migration changes it during a move.
 async fn published(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
     let mut published = tables::list(session).await?.published;
     published.retain(|table| table.schema != "_reeve");
@@ -248,7 +249,7 @@ async fn published(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
     Ok(relations)
 }
 
-/// Afterwards both sessions are in a transaction that sees the same commits of the source.
+/// Opens a transaction in each session, such that both transactions see the same commits of the source.
 async fn open_snapshots<S: Switch>(
     monitor: &mut Monitor<'_, '_, S>,
     stream: &mut Stream,
@@ -258,7 +259,7 @@ async fn open_snapshots<S: Switch>(
     let name = format!("{}_{:08x}", monitor.source.name(), rand::random::<u32>());
     let mut connection = monitor.source.replication().await?;
     // The copy must not pass the slot's position, which is unknown until the slot exists. That position cannot be
-    // before this LSN, so changes are applied only up to here meanwhile.
+    // earlier than the current flush LSN, so apply changes only up to that LSN while the slot is created.
     let before = monitor.flushed().await?;
     monitor
         .reporter
@@ -304,8 +305,8 @@ async fn compare_rows(
     Ok(rows)
 }
 
-/// Hashes a relation, locking one table at a time. `None` if the lock was not granted, or if the table was truncated or
-/// rewritten and so looks empty in the snapshot.
+/// Hashes a relation, locking one table at a time. Returns `None` if a lock was not granted. Also returns `None` if a
+/// table was truncated or rewritten after the snapshot, because the snapshot then shows it as empty.
 async fn hash_in_snapshot(
     session: &mut PgConnection,
     relation: &Relation,

@@ -1,5 +1,5 @@
-//! Detects DDL on a move's source by hashing its catalogs, because logical decoding does not carry DDL. It takes no
-//! locks on the tenant's tables.
+//! Detects DDL on a move's source by hashing the source's catalogs, because logical decoding does not report DDL. The
+//! check takes no locks on the tenant's tables.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use sqlx::PgConnection;
 
 use crate::error::Error;
 
-/// The code of the error for a source whose definitions have changed.
+/// The error code for a source whose definitions have changed.
 pub const SCHEMA_CHANGED: &str = "SCHEMA_CHANGED_DURING_MOVE";
 
 const FINGERPRINT: &str = include_str!("fingerprint.sql");
@@ -25,7 +25,8 @@ impl Fingerprint {
         Ok(Fingerprint(rows.into_iter().collect()))
     }
 
-    /// Fails with [`SCHEMA_CHANGED`], and names the kinds of object that differ.
+    /// Fails with [`SCHEMA_CHANGED`] if `later` differs from this fingerprint. The error names the kinds of object
+    /// that changed.
     pub fn check(&self, later: &Fingerprint) -> Result<(), Error> {
         let mut kinds: Vec<&str> = self.0.keys().chain(later.0.keys()).map(String::as_str).collect();
         kinds.retain(|kind| self.0.get(*kind) != later.0.get(*kind));

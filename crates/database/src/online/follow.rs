@@ -1,4 +1,4 @@
-//! Keeps the copy current until the source is closed and the copy is complete.
+//! Keeps a move's copy of a database up to date, until the source is closed and the copy is complete.
 //!
 //! ```text
 //! catch up ─► compare ─► copy the remainder ─► wait for permission ─► switch
@@ -37,10 +37,11 @@ const READ_ONLY: &str = "25006";
 const END_SENDER: &str =
     "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1";
 
-/// What [`run`] works with.
+/// The arguments of [`run`].
 pub struct Follow {
     pub source: Source,
-    /// The connection that holds a temporary slot, and has not been started. `None`: the slot is permanent.
+    /// The replication connection that holds a temporary slot. It must not have started streaming yet. `None` if the
+    /// slot is permanent.
     pub connection: Option<Connection>,
     /// How to connect to the copy, as the move's temporary login.
     pub target: PgConnectOptions,
@@ -128,11 +129,11 @@ impl<S: Switch> Follower<'_, S> {
             || self.stream.as_ref().is_some_and(Stream::can_resume)
     }
 
-    /// Follows and switches, with new sessions. Returns `None` if an attempt to switch was interrupted. Its sessions
-    /// may still be running a statement, so the caller must start over with new ones.
+    /// Opens new sessions, follows the source, and switches. Returns `None` if an attempt to switch was interrupted.
+    /// The sessions may then still be running a statement, so the caller must start over with new sessions.
     async fn with_new_sessions(&mut self) -> Result<Option<Vec<String>>, Error> {
         if !self.can_reconnect() {
-            let why = "the replication connection has ended, and its temporary slot with it; start again";
+            let why = "the replication connection has ended, so its temporary slot is gone; start again";
             return Err(Error::permanent(slot::GAP, why));
         }
         let (source, target) = (&self.follow.source, &self.follow.target);
@@ -141,7 +142,7 @@ impl<S: Switch> Follower<'_, S> {
         self.stream.take_if(|stream| !stream.can_resume());
         let applier = Applier::open(target.clone()).await;
         let applier = applier.map_err(|error| match error.code() {
-            // After a failover, the target's address may still lead to the former primary, which is now a standby.
+            // After a failover, the target's address may still point to the former primary, which is now a standby.
             READ_ONLY => Error::retry("CONNECTION", "the target's server is a standby"),
             _ => error.of("cannot open the copy"),
         })?;

@@ -6,9 +6,10 @@ use sqlx::PgConnection;
 use super::tables::{self, Table};
 use crate::error::Error;
 
-/// Describes the replica identities of the tables `$1`. `$2`: the move's publication. A table needs `FULL` if it has no
-/// usable key. PostgreSQL does not accept a deferrable key as an identity. A key with a generated column is unusable
-/// too, because versions before 18 do not send that column.
+/// Describes the replica identities of the tables `$1`. `$2` is the name of the move's publication.
+///
+/// A table needs `FULL` if it has no usable key. PostgreSQL does not accept a deferrable key as an identity. A key
+/// with a generated column is unusable too, because versions before 18 do not send that column.
 const IDENTITIES: &str = "
     SELECT c.oid::bigint, c.relreplident <> 'f' AND coalesce(k.is_generated, true),
         CASE WHEN c.relreplident = 'd' OR k.name IS NOT NULL THEN 'default' ELSE 'nothing' END,
@@ -44,16 +45,17 @@ pub(super) struct Candidate {
     pub obstacle: Option<&'static str>,
 }
 
-/// A replica identity to put back. It is stored in the publication's comment.
+/// A table's original replica identity, to be restored after the move. It is stored in the publication's comment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Former {
-    /// The table's OID, because it may be renamed meanwhile.
+    /// The OID identifies the table, because the table may be renamed during the move.
     pub oid: i64,
     pub schema: String,
     pub table: String,
-    /// "default" or "nothing". An identity whose index was dropped behaves like "nothing", and is recorded as that.
+    /// "default" or "nothing". An identity whose index was dropped is recorded as "nothing", because it behaves the
+    /// same.
     pub kind: String,
-    /// Empty unless it was `USING INDEX`.
+    /// The index's name if the identity was `USING INDEX`, and empty otherwise.
     pub index: String,
 }
 
@@ -88,12 +90,12 @@ fn explain(obstacle: &str) -> &'static str {
             "belongs to a role whose privileges this login lacks, and only an owner can publish a table"
         }
         "virtual" => {
-            "has a virtual generated column and needs REPLICA IDENTITY FULL, with which PostgreSQL would refuse its \
+            "has a virtual generated column and needs REPLICA IDENTITY FULL, but PostgreSQL would then refuse its \
              updates; give it a primary key of ordinary columns as its identity"
         }
         _ => {
             "has a generated column in its key and needs REPLICA IDENTITY FULL, which could break another publication \
-             of it; take it out of that publication"
+             that includes the table; remove the table from that publication"
         }
     }
 }

@@ -4,11 +4,12 @@
 //! name and password of a temporary login for the new database, on two lines. Each of the CLI's messages begins with
 //! one of the bytes below.
 
-/// Followed by the LSN that the loaded dump is from, in 8 bytes, big-endian.
+/// Begins the first message. The rest is the LSN at which the loaded dump was taken, as 8 big-endian bytes.
 pub const START: u8 = b'S';
-/// Followed by a `MoveProgress`.
+/// Begins a progress report. The rest is a `MoveProgress`.
 pub const PROGRESS: u8 = b'P';
-/// Followed by lines that list what the client has verified. The source is closed, and the copy is complete.
+/// Begins the last message, which reports that the source is closed and the copy is complete. The rest is lines of
+/// text that list what the client has verified.
 ///
 /// The step cannot succeed without this message, so a client that has not sent it may safely reopen the source.
 pub const DONE: u8 = b'D';

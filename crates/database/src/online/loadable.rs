@@ -1,4 +1,5 @@
-//! Looks in a move's source for what its target would refuse to load. It changes nothing.
+//! Checks a move's source for large objects and extensions that the target would refuse to load. The check is
+//! read-only.
 
 use reeve_proto::v1::PlanMove;
 
@@ -6,11 +7,12 @@ use super::source::Source;
 use super::tables::HAS_LARGE_OBJECTS;
 use crate::error::Error;
 
-/// The source's extensions, except those in `$1` and two that a load does not need on the target.
+/// The source's extensions that are not listed in `$1`. It skips `plpgsql` and `pg_stat_statements`, because a load
+/// does not need the target to offer them.
 const OTHER_EXTENSIONS: &str = "SELECT extname::text FROM pg_catalog.pg_extension \
     WHERE extname::text <> ALL ($1) AND extname NOT IN ('plpgsql', 'pg_stat_statements') ORDER BY 1";
 
-/// Fails as the load would, before anything is dumped.
+/// Fails if the target would refuse the dump, so that the move stops before anything is dumped.
 pub async fn check(source: &Source, order: &PlanMove) -> Result<(), Error> {
     let mut session = source.admin().await?;
     let refuse = |why: &str| Err(Error::permanent("LOAD_FAILED", why));

@@ -1,7 +1,7 @@
 //! Manages the temporary login role with which a move writes the source's changes to the copy.
 //!
-//! The role has the same name as the copy's database, and the privileges of the tenant's own roles. Its sessions do not
-//! `SET ROLE` to the owner role, as those of a restore do, because they would then lose `BYPASSRLS`.
+//! The role has the same name as the copy's database, and the privileges of the tenant's own roles. Unlike the
+//! sessions of a restore, its sessions do not `SET ROLE` to the owner role, because they would then lose `BYPASSRLS`.
 
 use std::time::Duration;
 
@@ -41,8 +41,9 @@ const OPTIONAL_SETTINGS: &str = "SELECT format('%s = %L', name, value) \
     WHERE CASE name WHEN 'transaction_timeout' THEN current_setting(name, true) IS NOT NULL \
         ELSE has_parameter_privilege(name, 'SET') END";
 
-/// Grants the table privileges that the login lacks. A migration may have revoked one from the owner, and extensions'
-/// configuration tables have another owner.
+/// Grants the table privileges that the login lacks. The privileges of the tenant's roles are not always enough: a
+/// migration may have revoked a privilege from a table's owner, and the tenant does not own extensions' configuration
+/// tables.
 const GRANT_MISSING: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN \
     SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'm') AND c.oid >= 16384 AND c.relpersistence <> 't' \
         AND (pg_has_role(current_database(), c.relowner, 'USAGE') OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)) \
@@ -55,9 +56,9 @@ const GRANT_MISSING: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN \
 /// How the login reaches a server that the agent runs itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// Through the agent, over the socket.
+    /// The login connects only through the agent, over the socket.
     Agent,
-    /// Also from any address, with a certificate of the cluster.
+    /// The login may also connect from any address, if it presents one of the cluster's certificates.
     Network,
 }
 
@@ -100,12 +101,12 @@ pub async fn create(
     server.execute_ending_blockers("postgres", &[set_password(side, verifier)]).await
 }
 
-/// Opens a session of the login. It parses values in the format that the source's decoder writes, and the database's
-/// timeouts do not apply to it.
+/// Opens a session as the temporary login. The session parses values in the format that the source's decoder writes,
+/// and ignores the database's timeouts.
 pub async fn connect(options: &PgConnectOptions) -> Result<PgConnection, Error> {
     let own = [
         ("role", "none"),
-        // A policy must raise an error instead of hiding rows.
+        // A row security policy must raise an error instead of hiding rows.
         ("row_security", "off"),
         ("synchronous_commit", "on"),
     ];
@@ -122,7 +123,7 @@ pub(super) async fn take_over(side: &SideDatabase<'_>) -> Result<PgConnection, E
     connect(&server.bulk_options(side.name(), side.name()).password(&password)).await
 }
 
-/// Returns once the login has no session.
+/// Terminates the login's sessions, and waits until they have ended.
 pub(super) async fn end_sessions(side: &SideDatabase<'_>) -> Result<(), Error> {
     let until = Instant::now() + ENDING_MAX;
     while Instant::now() < until {
@@ -136,7 +137,7 @@ pub(super) async fn end_sessions(side: &SideDatabase<'_>) -> Result<(), Error> {
     Err(Error::retry("SESSIONS", why))
 }
 
-/// Drops the login of a copy that was finished and swapped.
+/// Drops the temporary login. Call this after the finished copy has replaced the tenant's database.
 pub async fn remove(side: &SideDatabase<'_>) -> Result<(), Error> {
     let statement = format!("DROP ROLE IF EXISTS {}", quoted(side.name()));
     side.server.execute_ending_blockers("postgres", &[statement]).await

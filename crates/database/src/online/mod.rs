@@ -1,4 +1,4 @@
-//! Keeps a copy of a database current while the original takes writes, and switches to it.
+//! Keeps a copy of a database up to date while the original takes writes, and then switches to the copy.
 //!
 //! ```text
 //! source:  plan ─► publication (tables, fingerprint) ─► slot ─► the dump of a backup or an import

@@ -15,7 +15,7 @@ use super::switch::{Permission, Switch};
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// How long changes are applied between checks of anything else.
+/// The length of one time slice for applying changes. Other checks run between the slices.
 pub(super) const SLICE: Duration = Duration::from_millis(5);
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const CHECK_EVERY: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ const FLUSHED: &str = "SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint";
 const MARK: &str = "SELECT (pg_logical_emit_message(true, 'reeve_move', ''::text) - '0/0')::bigint, \
     set_config('synchronous_commit', 'local', true)";
 
-/// Where the progress goes. It outlives the sessions.
+/// Reports the move's progress. The same reporter is kept when the database sessions are reopened.
 pub(super) struct Reporter<'a, S> {
     pub switch: &'a mut S,
     pub progress: Progress,
@@ -60,7 +60,7 @@ pub(super) struct Monitor<'a, 'b, S> {
     pub source: &'a Source,
     pub admin: PgConnection,
     pub reporter: &'a mut Reporter<'b, S>,
-    /// As of the last report.
+    /// Whether the switch may begin. This is refreshed with each progress report.
     pub permission: Permission,
     lag: Lag,
     next_report: Instant,
@@ -86,15 +86,15 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         Ok(lsn.unsigned_abs())
     }
 
-    /// A WAL position after every commit so far, including asynchronous ones. The source can send its WAL up to there
-    /// at once.
+    /// Returns a WAL position that is later than all commits so far, including asynchronous commits. The WAL is
+    /// flushed up to that position, so the source can send it immediately.
     pub(super) async fn mark(&mut self) -> Result<u64, Error> {
         let lsn: i64 = sqlx::query_scalar(MARK).fetch_one(&mut self.admin).await?;
         Ok(lsn.unsigned_abs())
     }
 
-    /// Applies changes for one time slice. Returns whether the target has stored exactly the transactions before
-    /// `limit`.
+    /// Applies changes for one time slice. Returns true if the target has stored all transactions before `limit`, and
+    /// no later ones.
     pub(super) async fn step(
         &mut self,
         stream: &mut Stream,
@@ -108,7 +108,7 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         Ok(has_reached)
     }
 
-    /// Returns once the target has stored exactly the transactions before `limit`.
+    /// Applies changes until the target has stored all transactions before `limit`, and no later ones.
     pub(super) async fn catch_up(&mut self, stream: &mut Stream, limit: u64) -> Result<(), Error> {
         while !self.step(stream, limit, SLICE).await? {}
         Ok(())
@@ -133,7 +133,8 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         Ok(tokio::try_join!(finish(work, &is_done), applying)?.0)
     }
 
-    /// Runs `work` that needs the applier, and keeps reporting progress. The applier stays at the position `reached`.
+    /// Runs `work`, and keeps reporting progress. No changes are applied meanwhile, so `work` can use the applier, and
+    /// the copy stays at the position `reached`.
     pub(super) async fn while_reporting<T>(
         &mut self,
         reached: u64,

@@ -1,4 +1,5 @@
-//! Finds out whether a database can be copied while it takes writes, and estimates the pause. It changes nothing.
+//! Checks whether a database can be copied while it takes writes, and estimates how long the switch will pause its
+//! clients. The check is read-only.
 
 use reeve_proto::v1::MovePlan;
 use sqlx::PgConnection;
@@ -12,8 +13,8 @@ const OLDEST_MAJOR: i32 = 13;
 /// The maximum number of tables that one sentence names.
 const NAMES_MAX: usize = 3;
 
-/// Constants for estimating the pause. `FIXED_MS` covers holding clients, closing the source and the swap. The others
-/// cover what is checked or copied during the pause.
+/// Constants for estimating the pause. `FIXED_MS` is the time to pause the clients, close the source and swap the
+/// databases. The other constants estimate the checks and the copying during the pause.
 const FIXED_MS: u64 = 500;
 const TABLES_PER_MS: u64 = 5;
 const SEQUENCES_PER_MS: u64 = 5;
@@ -22,7 +23,7 @@ const BYTES_PER_MS: u64 = 10_000;
 
 const MAJOR: &str = "SELECT current_setting('server_version_num')::integer / 10000";
 /// The reasons why the source cannot be moved online, in the order in which to fix them. Two free slots and WAL senders
-/// are needed, because the comparison uses a second of each.
+/// are needed, because the comparison uses its own slot and WAL sender.
 const OBSTACLES: &str = "SELECT what FROM pg_roles, LATERAL (VALUES
         (pg_is_in_recovery(), 'the source is a standby; use its primary'),
         (current_setting('wal_level') <> 'logical', 'the source does not run with wal_level = logical; ' || $1),
@@ -58,7 +59,7 @@ pub async fn inspect(source: &Source) -> Result<MovePlan, Error> {
     let remedy = match source.server().is_some_and(|server| !server.is_shared()) {
         true => "run `reeve group config set GROUP wal_level=logical`, then `reeve group restart GROUP`",
         false => {
-            "set that and restart it (on RDS and Aurora: rds.logical_replication = 1; on Cloud SQL: \
+            "set it and restart the server (on RDS and Aurora: rds.logical_replication = 1; on Cloud SQL: \
              cloudsql.logical_decoding = on)"
         }
     };
@@ -95,7 +96,7 @@ fn describe_identities(candidates: &[Candidate], plan: &mut MovePlan) {
         let first = tables.next().map(|one| one.table.to_string()).unwrap_or_default();
         plan.obstacles.push(match tables.count() {
             0 => format!("table {first} {why}"),
-            more => format!("table {first}, like {more} more, {why}"),
+            more => format!("table {first} (and {more} more) {why}"),
         });
     }
     let keyless = candidates.iter().filter(|one| one.former.is_some());
@@ -125,7 +126,7 @@ async fn estimate(session: &mut PgConnection, tables: &Tables, plan: &mut MovePl
     let large_objects = tables.has_large_objects.then(|| "large objects".to_owned());
     let copied = large_objects.into_iter().chain(copied.iter().map(ToString::to_string));
     if let Some(names) = names(copied.collect()) {
-        plan.notes.push(format!("what logical decoding does not carry is copied during the pause: {names}"));
+        plan.notes.push(format!("data that logical decoding omits is copied during the pause: {names}"));
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::identifiers::literal;
 
 /// The schema of everything that a move keeps in the copy.
 pub const SCHEMA: &str = "_reeve_move";
-/// The code of the error for a copy that cannot become the tenant's database.
+/// The error code for a copy that cannot become the tenant's database.
 pub const INCOMPLETE: &str = "COPY_INCOMPLETE";
 
 const CREATE: &str = "CREATE SCHEMA IF NOT EXISTS _reeve_move; \
@@ -46,12 +46,13 @@ pub async fn read(session: &mut PgConnection) -> Result<State, Error> {
     Ok(State { lsn: lsn.cast_unsigned(), is_complete })
 }
 
-/// A fencing token: the right to write to the copy, which only one applier has at a time.
+/// A fencing token. Only the applier that holds the current token may write to the copy.
 #[derive(Debug)]
 pub(super) struct Token(String);
 
 impl Token {
-    /// Takes the right from whichever applier has it, and returns the position. The copy is incomplete afterwards.
+    /// Stores a new token, which invalidates any earlier applier's token, and marks the copy as incomplete. Returns
+    /// the new token and the stored position.
     pub(super) async fn take(session: &mut PgConnection) -> Result<(Token, u64), Error> {
         let token = format!("{:032x}", rand::random::<u128>());
         let update = "UPDATE _reeve_move.position SET token = $1, is_complete = false RETURNING lsn";
@@ -60,7 +61,7 @@ impl Token {
         Ok((Token(token), lsn.ok_or_else(missing)?.cast_unsigned()))
     }
 
-    /// Begins a transaction, during which no other applier can take the right.
+    /// Begins a transaction. No other applier can replace the token until the transaction ends.
     pub(super) async fn begin(&self, session: &mut PgConnection) -> Result<(), Error> {
         let script = format!("BEGIN; {}", self.update("is_complete = false"));
         Token::require(session, script).await

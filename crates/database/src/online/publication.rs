@@ -1,8 +1,10 @@
 //! Creates, checks and removes a move's publication, and the replica identities that it needs.
 //!
-//! PostgreSQL refuses updates and deletes in a published table that has no replica identity. So each table is added to
-//! the publication in the transaction that gives it an identity, and publishing stops before any identity is restored.
-//! The state that a later process needs is stored in the publication's comment.
+//! PostgreSQL refuses updates and deletes in a published table that has no replica identity. A table therefore gets
+//! its identity and joins the publication in the same transaction. For the same reason, cleanup stops publishing
+//! before it restores the original identities.
+//!
+//! The state is stored in the publication's comment, so that a later process can continue or clean up.
 
 use std::time::Duration;
 
@@ -22,23 +24,24 @@ use crate::identifiers::{literal, ours, quoted};
 use crate::progress::Progress;
 use crate::server::Server;
 
-/// The code of the error for a table that other sessions kept locked.
+/// The error code for a table that other sessions kept locked.
 pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 
 const VERSION: u32 = 1;
 /// How long a request for an exclusive lock waits. It is short because other sessions queue behind the request.
-/// `LOCK_PAUSE` passes before the next request.
+/// After a timeout, the request is retried after `LOCK_PAUSE`.
 const LOCK_TIMEOUT: &str = "100ms";
 const LOCK_PAUSE: Duration = Duration::from_secs(1);
-/// Longer than the default `deadlock_timeout`, after which PostgreSQL cancels an autovacuum that is in the way.
+/// How long to wait for a lock that autovacuum may hold. PostgreSQL cancels a blocking autovacuum after
+/// `deadlock_timeout`, so this is longer than that setting's default.
 const VACUUM_TIMEOUT: &str = "2s";
 /// How long `create` and `remove` keep trying without getting a lock.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
-/// Takes a session-level advisory lock, and so waits for any statement of an abandoned attempt. The keys spell "reev"
-/// and "move".
+/// Takes a session-level advisory lock. Every attempt takes this lock, so a new attempt waits if an abandoned attempt
+/// is still running a statement. The two keys spell "reev" and "move" in ASCII.
 const EXCLUDE_OTHERS: &str = "SET lock_timeout = '10s'; SELECT pg_advisory_lock(1919247734, 1836021349)";
 /// The moves' publications. A tenant could create a publication with such a name too, so the owner must be `$1`. On a
 /// server that Reeve does not manage, `$1` is NULL and any owner counts.
@@ -55,8 +58,8 @@ const HISTORY: &str = "SELECT concat_ws(' ', system_identifier, CASE WHEN pg_is_
     WHEN to_regproc('aurora_version') IS NULL THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END) \
     FROM pg_control_system()";
 const PUBLISHES_GENERATED: &str = "SELECT current_setting('server_version_num')::integer >= 180000";
-/// The tables among `$1` that still have `REPLICA IDENTITY FULL`: the OID, the name, and whether the table still has
-/// its former identity index, which is named in `$2`.
+/// Lists the tables among `$1` that still have `REPLICA IDENTITY FULL`. `$2` names each table's former identity index.
+/// Each row has the table's OID, its name, and whether that index still exists.
 const STILL_FULL: &str = "SELECT c.oid::bigint, format('%I.%I', n.nspname, c.relname), EXISTS ( \
         SELECT FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid WHERE i.indrelid = c.oid AND x.relname = index) \
     FROM unnest($1::bigint[], $2::text[]) AS former (id, index) JOIN pg_class c ON c.oid = id::oid \
@@ -64,7 +67,8 @@ const STILL_FULL: &str = "SELECT c.oid::bigint, format('%I.%I', n.nspname, c.rel
 const IS_LISTED: &str = "SELECT EXISTS (SELECT FROM pg_publication_rel m JOIN pg_publication p ON p.oid = m.prpubid \
     WHERE m.prrelid = $1::bigint::oid AND p.pubname = $2)";
 
-/// Whether the publication `$1` makes PostgreSQL refuse a table's updates for lack of an identity.
+/// Whether the publication `$1` publishes the updates of a table that has no replica identity. PostgreSQL refuses such
+/// updates.
 const IS_UNFIT: &str = "SELECT EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel m ON m.prpubid = p.oid \
     JOIN pg_class c ON c.oid = m.prrelid WHERE p.pubname = $1 AND p.pubupdate AND c.relreplident <> 'f' \
     AND NOT EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate \
@@ -86,8 +90,8 @@ struct Baseline {
     fingerprint: Fingerprint,
 }
 
-/// Publishes all changes of the tables, and records the schema's fingerprint. Safe to repeat. Returns the identities
-/// that it has replaced by `FULL`.
+/// Creates the move's publication, adds the tables, and records the schema's fingerprint. Safe to repeat. Returns the
+/// original replica identities of the tables that were changed to `FULL`.
 pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::ReplicaIdentity>, Error> {
     let name = source.checked_name()?;
     let mut session = source.admin().await?;
@@ -96,7 +100,7 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
     let existing = list(source, &mut session).await?;
     if let Some((other, _)) = existing.iter().find(|(other, _)| other != name) {
         let why =
-            format!("the source has the publication {other} of another move or import, which must end first");
+            format!("another move or import has the publication {other} on the source, and must end first");
         return Err(Error::permanent("PUBLICATION", why));
     }
     let mut record = match read(source, &mut session).await? {
@@ -124,13 +128,13 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
     Ok(record.identities.into_iter().map(to_wire).collect())
 }
 
-/// The identities that [`create`] has replaced, which the copy must get back.
+/// The replica identities that [`create`] has replaced. They must be restored in the copy too.
 pub async fn identities(source: &Source) -> Result<Vec<v1::ReplicaIdentity>, Error> {
     let record = read(source, &mut source.admin().await?).await?;
     Ok(record.ok_or_else(gone)?.identities.into_iter().map(to_wire).collect())
 }
 
-/// Fails if the source has failed over or run DDL since [`create`]. It waits for no table's lock.
+/// Fails if the source has failed over or run DDL since [`create`]. Never waits for a table lock.
 pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let record = read(source, session).await?;
     let baseline = record.and_then(|record| record.baseline).ok_or_else(gone)?;
@@ -142,8 +146,8 @@ pub async fn check(source: &Source, session: &mut PgConnection) -> Result<(), Er
     baseline.fingerprint.check(&Fingerprint::read(session, source.name()).await?)
 }
 
-/// Stops publishing if DDL has removed a table's replica identity, so that its updates work again. [`check`] fails from
-/// then on. Returns whether it stopped.
+/// Stops publishing if DDL has removed a table's replica identity, so that PostgreSQL accepts updates to that table
+/// again. [`check`] fails from then on. Returns whether publishing was stopped.
 pub async fn stop_if_unfit(source: &Source) -> Result<bool, Error> {
     let name = source.checked_name()?;
     let mut session = source.admin().await?;
@@ -155,15 +159,16 @@ pub async fn stop_if_unfit(source: &Source) -> Result<bool, Error> {
     Ok(is_unfit)
 }
 
-/// Drops the slot and the publication, and puts the identities back. Safe to repeat. After [`TABLE_LOCKED`] the slot
-/// is gone and nothing is published, but some tables still have `FULL`.
+/// Drops the slot and the publication, and restores the replica identities. Safe to repeat. If this fails with
+/// [`TABLE_LOCKED`], the slot is gone and nothing is published, but some tables still have `FULL`.
 pub async fn remove(source: &Source) -> Result<(), Error> {
     slot::remove(source).await?;
     remove_in(source, &mut source.admin().await?).await
 }
 
-/// Like [`remove`], but keeps the slot. It takes an open admin session, because a closed source admits no new one. That
-/// session keeps an advisory lock until it ends, which blocks other changes to a move's publication.
+/// Like [`remove`], but keeps the slot. The caller passes an open admin session, because a closed source refuses new
+/// sessions. That session holds an advisory lock until it ends. Meanwhile, other sessions cannot create or remove a
+/// move's publication.
 pub async fn remove_in(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let name = source.checked_name()?;
     execute(session, EXCLUDE_OTHERS.to_owned()).await?;
@@ -188,7 +193,7 @@ pub async fn leftovers(source: &Source) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// The tenants whose databases have any of Reeve's publications, each with their OIDs.
+/// The tenants whose databases have any of Reeve's publications, each with the OIDs of those publications.
 pub async fn publishers(server: &Server) -> Result<Vec<(TenantId, Vec<i64>)>, Error> {
     let rows: Vec<(String, Vec<i64>)> = sqlx::query_as(server.fill(DATABASES)).fetch_all(server).await?;
     let of_tenant = |(name, oids): (String, Vec<i64>)| Some((TenantId::parse(&name).ok()?, oids));
@@ -301,9 +306,9 @@ async fn put_back(session: &mut PgConnection, identities: &[Former]) -> Result<(
     }
 }
 
-/// Removes a table from the publication of a polling change stream. The stream may have added the table while the move
-/// had given it `REPLICA IDENTITY FULL`. Without that identity, the table's updates would fail until the stream's next
-/// poll.
+/// Removes a table from the publication of a polling change stream. The stream may have added the table while the
+/// table had `REPLICA IDENTITY FULL` for the move. If the table stayed published after losing that identity, its
+/// updates would fail until the stream's next poll.
 async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) -> Result<(), Error> {
     let publication = polling::PUBLICATION;
     let is_listed = sqlx::query_scalar(IS_LISTED).bind(oid).bind(publication);
@@ -316,7 +321,7 @@ async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) 
 /// Begins a transaction with a script that locks one table. Returns false, with no open transaction, if another session
 /// holds the lock.
 async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> Result<bool, Error> {
-    // A later commit flushes the WAL.
+    // An asynchronous commit is enough, because a later commit flushes the WAL.
     let begin =
         |timeout| format!("BEGIN; SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '{timeout}'");
     let attempt = format!("{}; {script}", begin(LOCK_TIMEOUT));

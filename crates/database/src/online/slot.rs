@@ -1,6 +1,6 @@
 //! Creates, checks and drops the replication slots of moves.
 //!
-//! Standbys get no copy of them, so a failover of the source ends the move.
+//! These slots are not copied to standbys, so a move cannot continue after its source fails over.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::identifiers::{literal, ours};
 use crate::server::Server;
 
-/// The code of the error after which the copy can no longer become complete.
+/// The error code for a gap in the source's changes. After such an error, the copy can never become complete.
 pub const GAP: &str = "MOVE_GAP";
 /// The most WAL that a slot may hold on a shared server that has no `max_slot_wal_keep_size`.
 const SHARED_WAL_BYTES_MAX: i64 = 4 << 30;
@@ -27,8 +27,8 @@ const IN_USE: &str = "55006";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const UNDEFINED_OBJECT: &str = "42704";
 
-/// Whether a table was rewritten after the snapshot. `pg_class` shows the snapshot's file, and `pg_relation_filenode`
-/// the current one.
+/// Whether a table was rewritten after the snapshot. `pg_class` shows the table's file as of the snapshot, while
+/// `pg_relation_filenode` returns its current file.
 const IS_REWRITTEN: &str = "SELECT EXISTS (SELECT FROM pg_class \
     WHERE oid = ANY ($1::bigint[]::oid[]) AND relfilenode IS DISTINCT FROM pg_relation_filenode(oid))";
 const STATE: &str = "SELECT wal_status IS NOT DISTINCT FROM 'lost', (confirmed_flush_lsn - '0/0')::bigint, \
@@ -36,10 +36,11 @@ const STATE: &str = "SELECT wal_status IS NOT DISTINCT FROM 'lost', (confirmed_f
     FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database() AND NOT pg_is_in_recovery()";
 const RETAINED: &str = "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0)::bigint \
     FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database()";
-/// The move's slot, and its temporary slots, whose names begin with the same text.
+/// Lists the move's main slot and its temporary slots. Their names all begin with `$1`.
 const OF_MOVE: &str = "SELECT slot_name::text FROM pg_replication_slots \
     WHERE starts_with(slot_name, $1) AND database = current_database()";
-/// A slot in another database belongs to another program or cluster, whatever its name.
+/// Lists the moves' slots in this cluster's databases. A slot in any other database belongs to another program or
+/// cluster, whatever its name.
 const ON_SERVER: &str = "SELECT slot_name::text, database::text, pg_is_in_recovery(), \
         CASE WHEN pg_is_in_recovery() THEN 0 ELSE greatest(pg_current_wal_lsn() - restart_lsn, 0)::bigint END, \
         pg_size_bytes(current_setting('max_slot_wal_keep_size')) \
@@ -47,12 +48,13 @@ const ON_SERVER: &str = "SELECT slot_name::text, database::text, pg_is_in_recove
 
 /// A new slot, with a snapshot of the database at the slot's start.
 pub struct Start {
-    /// The connection that created the slot. `snapshot_id` is valid only until its next command. A temporary slot is
-    /// dropped when it closes.
+    /// The connection that created the slot. `snapshot_id` is valid only until this connection runs another command. A
+    /// temporary slot is dropped when this connection closes.
     pub connection: Connection,
     pub lsn: u64,
     pub snapshot_id: String,
-    /// A reader's open transaction in that snapshot, which keeps the published tables from being truncated or rewritten.
+    /// A reader session with an open transaction in the snapshot. Its locks keep the published tables from being
+    /// truncated or rewritten.
     pub locks: PgConnection,
 }
 
@@ -63,7 +65,7 @@ pub struct Slot {
     pub database: String,
     pub is_on_standby: bool,
     pub retained_bytes: u64,
-    /// The most WAL that it may hold. `None`: the operator has lifted the limit.
+    /// The most WAL that the slot may retain. `None` if the operator has removed the limit.
     pub limit_bytes: Option<u64>,
 }
 
@@ -136,7 +138,7 @@ pub async fn check(source: &Source, session: &mut PgConnection, position: u64) -
     Err(Error::permanent(GAP, format!("{why}; start again")))
 }
 
-/// The WAL that the source keeps for the slot. 0 if there is none.
+/// The amount of WAL that the source retains for the slot. Returns 0 if the slot does not exist.
 pub async fn retained_bytes(source: &Source, session: &mut PgConnection) -> Result<u64, Error> {
     let query = sqlx::query_scalar(RETAINED).bind(source.name());
     let bytes: Option<i64> = query.fetch_optional(session).await?;
@@ -183,7 +185,7 @@ async fn drop_in(session: &mut PgConnection, name: &str) -> Result<(), Error> {
         let drop = sqlx::query("SELECT pg_drop_replication_slot($1::name)").bind(name);
         match drop.execute(&mut *session).await.map_err(Error::from) {
             Err(error) if error.code() == IN_USE && Instant::now() < until => sleep(RELEASE_POLL).await,
-            // A temporary slot has ended with its session.
+            // The slot is already gone. PostgreSQL drops a temporary slot when its session ends.
             Err(error) if error.code() == UNDEFINED_OBJECT => return Ok(()),
             dropped => return dropped.map(|_| ()),
         }

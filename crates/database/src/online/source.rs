@@ -13,18 +13,18 @@ use crate::roles::{self, DUMP_ROLE};
 use crate::server::settings::SessionSettings;
 use crate::server::{BULK_LOCK_TIMEOUT, Server, connect, foreign};
 
-/// How the name of a move's slot and publication begins. The 16 digits of the operation's id follow.
+/// The prefix of the name of a move's slot and publication. The rest is the operation's id, as 16 hex digits.
 pub const PREFIX: &str = "reeve_move_";
 /// The `application_name` of the sessions on a foreign server.
 pub const APPLICATION_NAME: &str = "reeve-import";
 
-/// Settings for a server that Reeve does not manage. The keepalives make it notice a lost client within minutes. Until
-/// it does, it keeps the client's temporary slot.
+/// Settings for a foreign server, which is one that Reeve does not manage. The server keeps a lost client's temporary
+/// slot until it notices that the client is gone. The keepalives make it notice within minutes.
 const FOREIGN_SETTINGS: [(&str, &str); 4] = [
     ("tcp_keepalives_idle", "60"),
     ("tcp_keepalives_interval", "10"),
     ("tcp_keepalives_count", "12"),
-    // A policy must raise an error instead of hiding rows.
+    // A row security policy must raise an error instead of hiding rows.
     ("row_security", "off"),
 ];
 
@@ -48,7 +48,7 @@ pub fn is_name(name: &str) -> bool {
 }
 
 impl Source {
-    /// `name` is that of the slot and the publication.
+    /// A tenant's database on the agent's server. `name` is the name of the move's slot and publication.
     pub fn of_tenant(server: &Server, tenant: &TenantId, name: &str) -> Source {
         Source { place: Place::Tenant(server.clone(), tenant.clone()), name: name.to_owned() }
     }
@@ -61,7 +61,7 @@ impl Source {
         }
     }
 
-    /// The same database, for the objects of another move.
+    /// The same database, but with the slot and publication name of another move.
     pub fn named(&self, name: &str) -> Source {
         Source { place: self.place.clone(), name: name.to_owned() }
     }
@@ -70,7 +70,8 @@ impl Source {
         &self.name
     }
 
-    /// The name, for a statement that creates or drops something. It needs no quotes.
+    /// Validates and returns the name of the slot and publication. The result can be used in a statement without
+    /// quoting.
     pub(super) fn checked_name(&self) -> Result<&str, Error> {
         match is_name(&self.name) {
             true => Ok(&self.name),
@@ -89,7 +90,8 @@ impl Source {
         }
     }
 
-    /// A session that may alter the tables. It must not read their rows, which could run the tenant's code.
+    /// A session that may alter the tables. It must not read their rows, because reading them could run the tenant's
+    /// code.
     pub async fn admin(&self) -> Result<PgConnection, Error> {
         match &self.place {
             Place::Tenant(server, tenant) => server.control(tenant.as_str()).await,
@@ -97,7 +99,7 @@ impl Source {
         }
     }
 
-    /// A session that reads all rows, with the settings of dumps.
+    /// A session that can read all rows, with the same settings as a dump.
     pub async fn reader(&self) -> Result<PgConnection, Error> {
         match &self.place {
             Place::Tenant(server, tenant) => {
@@ -122,7 +124,7 @@ impl Source {
 /// The settings for a session on a foreign server. They are applied after connecting, because the server's version is
 /// unknown, and PostgreSQL refuses a connection whose options name an unknown setting.
 fn foreign_settings(extra: (&'static str, &str)) -> SessionSettings {
-    // Not every operating system supports this one.
+    // Not every operating system supports `client_connection_check_interval`.
     let settings = SessionSettings::unprivileged(u32::MAX).without("client_connection_check_interval");
     settings.with(FOREIGN_SETTINGS).with([extra])
 }
@@ -133,8 +135,8 @@ async fn open_foreign(
 ) -> Result<PgConnection, Error> {
     let mut session = connect(options).await.map_err(|error| match error {
         sqlx::Error::Database(_) => Error::from(error).of("cannot log in to the source"),
-        // For example an unverifiable certificate. Keep the text, because the server's log does not explain such
-        // errors.
+        // This is a client-side error, such as a certificate that cannot be verified. Keep its text, because the
+        // server's log does not explain such errors.
         other => Error::retry("CONNECTION", format!("cannot connect to the source: {other}")),
     })?;
     sqlx::raw_sql(ours(foreign_settings(extra).statement())).execute(&mut session).await?;
@@ -154,7 +156,7 @@ async fn replicate_foreign(options: &PgConnectOptions) -> Result<Connection, Err
         needs_scram: false,
     };
     let mut connection = Connection::log_in(socket, login).await?;
-    // A slow target must not end the session.
+    // Disable `wal_sender_timeout`, so that the source does not end the session when the target is slow.
     let settings = foreign_settings(("wal_sender_timeout", "0")).with(value::SETTINGS);
     connection.execute(&settings.statement()).await?;
     Ok(connection)

@@ -1,4 +1,5 @@
-//! Passes the source's changes from the replication connection to the applier, and confirms what the target has stored.
+//! Passes the source's changes from the replication connection to the applier. Once the target has stored the changes,
+//! their position is confirmed to the source.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +12,15 @@ use super::slot::GAP;
 use crate::cdc::connection::{Connection, ROW_BYTES_MAX, Received};
 use crate::error::Error;
 
-/// The limit with which every transaction is applied.
+/// Pass this as `limit` to apply every transaction.
 pub(super) const NO_LIMIT: u64 = u64::MAX;
 
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
-/// The maximum size of the changes that are kept in memory, to be applied again if the target's session is lost. Only a
-/// single transaction that is larger can exceed it.
+/// Uncommitted changes are kept in memory up to this size, so that they can be applied again if the target's session
+/// is lost. The stream commits well before this limit, so only a very large transaction can exceed it.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 
-/// One replication connection, which outlives the target's sessions.
+/// One replication connection to the source. It stays open when the sessions on the target are replaced.
 pub(super) struct Stream {
     connection: Connection,
     applier: Applier,
@@ -28,7 +29,7 @@ pub(super) struct Stream {
     /// The position that the target has stored.
     stored: u64,
     is_in_transaction: bool,
-    /// The first message of a transaction beyond the limit.
+    /// The `Begin` message of a transaction that was not applied, because it commits at or after the caller's `limit`.
     held_back: Option<Bytes>,
     /// The messages since `stored`, each prefixed by its length. `None` if they exceeded [`KEPT_BYTES_MAX`].
     unstored: Option<BytesMut>,
@@ -66,15 +67,16 @@ impl Stream {
         })
     }
 
-    /// Whether it can go on with another applier.
+    /// Whether the stream can continue with a new applier.
     pub(super) fn can_resume(&self) -> bool {
         self.is_connected && self.unstored.is_some()
     }
 
-    /// Gives a new applier what the former one had not stored. Call it only if [`Stream::can_resume`].
+    /// Switches to a new applier, and replays the messages that the previous applier had not stored. Call this only if
+    /// [`Stream::can_resume`] returns true.
     pub(super) async fn resume(&mut self, applier: Applier) -> Result<(), Error> {
         if applier.position() < self.stored {
-            let why = "the target has lost changes that it had stored, as after a failover; start again";
+            let why = "the target has lost changes that it had stored, perhaps in a failover; start again";
             return Err(Error::permanent(GAP, why));
         }
         self.rows_of_earlier_appliers = self.rows_stored;
@@ -98,8 +100,8 @@ impl Stream {
         self.rows_of_earlier_appliers + self.applier.rows()
     }
 
-    /// The applier, for copying what logical decoding does not carry. Call it only after [`Stream::apply`] has returned
-    /// true.
+    /// The applier, for copying the data that logical decoding omits. Call this only after [`Stream::apply`] has
+    /// returned true.
     pub(super) fn applier(&mut self) -> &mut Applier {
         &mut self.applier
     }
@@ -116,7 +118,7 @@ impl Stream {
                 Some(Received::Keepalive(lsn)) => self.reached = self.reached.max(lsn),
                 Some(Received::TooLarge(_)) => return Err(row_too_large()),
                 None => {
-                    // The source sends nothing for WAL without published changes, so ask it for its position.
+                    // If the WAL contains no published changes, the source sends nothing. Ask for its position instead.
                     let asks = !self.is_in_transaction && !has_asked;
                     has_asked |= asks;
                     if Instant::now() >= until || !self.read(until, asks).await? {
@@ -139,7 +141,7 @@ impl Stream {
         next
     }
 
-    /// Returns whether anything came in time.
+    /// Reads from the connection. Returns whether any data arrived before `until`.
     async fn read(&mut self, until: Instant, asks_for_keepalive: bool) -> Result<bool, Error> {
         if asks_for_keepalive {
             let asked = self.connection.request_keepalive().await;
@@ -153,7 +155,8 @@ impl Stream {
         read.map(|()| true)
     }
 
-    /// Updates the state before it awaits the applier, so that [`Stream::resume`] is correct if the applier fails.
+    /// Passes a message to the applier. The stream's state is updated first, so that [`Stream::resume`] is correct if
+    /// the applier fails.
     async fn pass_on(&mut self, message: Bytes, limit: u64) -> Result<(), Error> {
         let kind = Kind::of(&message);
         match kind {
@@ -189,7 +192,7 @@ impl Stream {
         }
     }
 
-    /// Call only between two transactions.
+    /// Commits the applied changes, and confirms their position to the source. Call this only between two transactions.
     async fn flush(&mut self) -> Result<(), Error> {
         if self.reached > self.stored {
             self.stored = self.applier.flush(self.reached).await?;
@@ -204,7 +207,8 @@ impl Stream {
     }
 }
 
-/// What the stream must know of a message of `pgoutput`. The applier decodes it, and refuses one that is malformed.
+/// The few fields of a `pgoutput` message that the stream needs. The applier decodes the full message, and rejects it
+/// if it is malformed.
 #[derive(Clone, Copy)]
 enum Kind {
     Begin { commit_lsn: u64 },

@@ -24,11 +24,11 @@ use crate::error::Error;
 const NOTICE: Duration = Duration::from_millis(100);
 /// How long to wait for clients that ignore the hold, once the transactions from before the hold have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
-/// An attempt begins once a catch-up round takes no longer than a threshold. These are its initial and its maximum
-/// value. Each round that is too slow raises the threshold.
+/// An attempt begins once a catch-up round takes no longer than a threshold. These are the threshold's initial and
+/// maximum values. Each round that is too slow raises the threshold.
 const SMALL_LAG: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// The initial and the maximum stall timeout. An attempt that makes no progress for that long is cancelled, and the
-/// next one gets twice as long.
+/// timeout doubles for the next attempt.
 const STALL_MAX: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(40)];
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
 /// The maximum number of attempts that may exceed `max_pause`. Each one is an outage for the tenant.
@@ -41,19 +41,21 @@ const PREPARED: &str = "SELECT owner::text, (extract(epoch FROM now() - prepared
 const OWN_PIDS: &str = "SELECT pg_backend_pid() \
     UNION ALL SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1 AND active";
 
-/// What a move and an import do differently around the switch.
+/// The parts of the switch that a move and an import implement differently.
 ///
-/// An attempt calls `hold(true)` and then `close`. If it is called off or fails, it calls `reopen` (only if it has
-/// called `close`), and then `hold(false)`.
+/// An attempt calls `hold(true)` and then `close`. If the attempt is called off or fails, it calls `reopen` and then
+/// `hold(false)`. It skips `reopen` if it never called `close`.
 ///
 /// `close` may be cancelled when the pause has lasted too long, so `reopen` must also undo a partial `close`. A caller
 /// that cancels [`super::follow::run`] must reopen the source itself.
 pub trait Switch: Send {
-    /// Called twice a second, from the start. It must return at once, because no changes are applied meanwhile.
+    /// Returns whether the switch may begin. This is called twice a second, even while the copy is still catching up.
+    /// It must return at once, because no changes are applied meanwhile.
     fn permission(&mut self) -> impl Future<Output = Result<Permission, Error>> + Send;
 
-    /// Asks the clients to hold new transactions, or releases them. Returns whether they are held; if not, the attempt
-    /// is called off. If there are no clients to ask, it returns `is_on`.
+    /// Asks the clients to delay new transactions if `is_on` is true, and to resume otherwise. Returns whether the
+    /// clients are paused. If they could not be paused, the attempt is called off. If there are no clients to ask,
+    /// this returns `is_on`.
     fn hold(&mut self, is_on: bool) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Makes the source refuse new sessions, ends all sessions that could write, and verifies the result. The sessions
@@ -65,10 +67,10 @@ pub trait Switch: Send {
     fn reopen(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// An SQL condition on `pg_stat_activity` that selects the sessions whose transactions the switch waits for. The
-    /// caller further limits it to client sessions in the source's database, and excludes the move's own.
+    /// caller further limits it to client sessions in the source's database, and excludes the move's own sessions.
     fn tenant_sessions(&self) -> String;
 
-    /// Called twice a second, and when the phase changes.
+    /// Receives the progress twice a second, and whenever the phase changes.
     fn report(&mut self, progress: &MoveProgress);
 }
 
@@ -76,19 +78,19 @@ pub trait Switch: Send {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permission {
     pub may_switch: bool,
-    /// Transactions that outlast the wait are ended.
+    /// If true, transactions that are still open after `transaction_wait` are terminated.
     pub force: bool,
     /// Why the switch may not begin, as a message for the operator.
     pub waiting_for: String,
 }
 
-/// The attempts at the switch.
+/// The limits and the state that are kept across attempts to switch.
 pub(super) struct Attempts {
     max_pause: Option<Duration>,
     transaction_wait: Duration,
     stall_max: Duration,
     backoff: Backoff,
-    /// Why the last one was called off.
+    /// Why the last attempt was called off.
     called_off: String,
     /// The number of attempts that closed the source and then exceeded `max_pause`.
     overruns: u32,
@@ -101,7 +103,7 @@ struct Attempt<'a, 'b, 'c, S> {
     remainder: &'a mut Remainder,
     transaction_wait: Duration,
     own_pids: Vec<i32>,
-    /// What it is waiting for.
+    /// What the attempt is currently waiting for, as text for the operator.
     doing: String,
     closed_at: Option<Instant>,
 }
@@ -110,11 +112,11 @@ struct Attempt<'a, 'b, 'c, S> {
 enum Ending {
     Complete,
     CalledOff,
-    /// Interrupted after this long, while a statement was running.
+    /// The attempt was interrupted after this long, while a statement was running.
     CutShort(Duration),
 }
 
-/// A session of the tenant that is in a transaction, or has just been.
+/// A session of the tenant that is in a transaction, or was active a moment ago.
 struct Busy {
     role: String,
     /// The age of its transaction.
@@ -134,7 +136,7 @@ impl Attempts {
     }
 
     /// Makes attempts until the copy is complete, and returns a line for the report. Returns `None` if an attempt was
-    /// interrupted during a statement, so that the sessions cannot be used again.
+    /// interrupted during a statement. The sessions cannot be used again in that case.
     pub(super) async fn run<S: Switch>(
         &mut self,
         monitor: &mut Monitor<'_, '_, S>,
@@ -202,7 +204,7 @@ impl Attempts {
         }
     }
 
-    /// What keeps an attempt from beginning.
+    /// Returns the reason why an attempt cannot begin yet, if there is one.
     async fn obstacle<S: Switch>(
         &self,
         attempt: &mut Attempt<'_, '_, '_, S>,
@@ -234,7 +236,8 @@ impl Attempts {
         let (progress, began) = (reporter.progress.clone(), Instant::now());
         let (max_pause, stall_max) = (self.max_pause, self.stall_max);
         let has_all = tokio::select! {
-            // Poll the timeouts first. A fast copy uses up the task's Tokio budget, and would starve them.
+            // Poll the timeouts first. Otherwise a fast copy could use up the task's Tokio budget and starve the
+            // timers.
             biased;
             () = sleep(max_pause.unwrap_or_default()), if max_pause.is_some() => None,
             () = progress.stalled(began, stall_max) => {
@@ -248,7 +251,8 @@ impl Attempts {
             Some(false) => return Ok(Ending::CalledOff),
             None => return Ok(Ending::CutShort(began.elapsed())),
         }
-        // No `max_pause` from here on: only one commit is left, which is quicker than calling the attempt off.
+        // `max_pause` does not apply from here on. Only one commit is left, and that is quicker than calling the
+        // attempt off.
         attempt.now_waits_for("the target's last commit");
         let applier = attempt.stream.applier();
         let completing = async {
@@ -263,7 +267,7 @@ impl Attempts {
 }
 
 impl<S: Switch> Attempt<'_, '_, '_, S> {
-    /// Does all that need not wait for the pause, and returns once the lag is small.
+    /// Does as much work as possible before the pause. Returns once the lag is small.
     async fn prepare(&mut self) -> Result<(), Error> {
         let mark = self.monitor.mark().await?;
         self.monitor.catch_up(self.stream, mark).await?;
@@ -284,7 +288,8 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         }
     }
 
-    /// Returns whether the source is closed and the target has all of its data. If not, `doing` has the reason.
+    /// Pauses the clients, closes the source, and copies the last data. Returns false if the attempt must be called
+    /// off. `doing` then holds the reason.
     async fn close_and_copy(&mut self) -> Result<bool, Error> {
         self.now_waits_for("the clients to pause");
         if !self.monitor.reporter.switch.hold(true).await? || !self.wait_for_transactions().await? {
@@ -315,7 +320,8 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         Ok(true)
     }
 
-    /// Returns whether the source may be closed. Closing ends the transactions that are still open.
+    /// Waits for the tenant's open transactions, and returns whether the source may be closed. Closing terminates any
+    /// transactions that are still open.
     async fn wait_for_transactions(&mut self) -> Result<bool, Error> {
         let (began, is_forced) = (Instant::now(), self.monitor.permission.force);
         let mut earlier_ended = None;
@@ -341,7 +347,7 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         }
     }
 
-    /// The oldest transaction comes first.
+    /// Lists the tenant's busy sessions, starting with the one that has the oldest transaction.
     async fn busy(&mut self) -> Result<Vec<Busy>, Error> {
         let query = format!(
             "SELECT coalesce(usename::text, ''), (extract(epoch FROM clock_timestamp() - xact_start) * 1000)::bigint \

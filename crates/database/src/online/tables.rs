@@ -5,7 +5,8 @@ use sqlx::PgConnection;
 use crate::error::Error;
 use crate::identifiers::quoted;
 
-/// Reads only catalogs, and locks no relation. `pg_dump` includes an extension's relation only if it is in `extconfig`.
+/// Lists the relations that hold data. The query reads only catalogs, and locks no relation. Like `pg_dump`, it
+/// includes an extension's relation only if the relation is listed in `extconfig`.
 const RELATIONS: &str = "
     WITH configuration AS (
         SELECT id, condition FROM pg_extension, unnest(extconfig, extcondition) AS listed (id, condition)
@@ -25,7 +26,7 @@ pub(super) const HAS_LARGE_OBJECTS: &str = "SELECT EXISTS (SELECT FROM pg_largeo
 /// Everything that holds data. Each list is sorted by schema and name.
 #[derive(Clone, Debug, Default)]
 pub struct Tables {
-    /// Logical decoding carries their changes. A partition is listed, and its parent is not.
+    /// The tables whose changes logical decoding sends. Partitions are listed, but their partitioned tables are not.
     pub published: Vec<Table>,
     pub unlogged: Vec<Table>,
     /// Materialized views, populated or not.
@@ -46,12 +47,12 @@ pub struct Table {
     pub columns: Vec<String>,
     /// False only for a materialized view `WITH NO DATA`.
     pub is_populated: bool,
-    /// Of an extension's table: the `WHERE` clause that selects the user's rows. Empty: all rows.
+    /// For an extension's table, the `WHERE` clause that selects the user's rows. An empty string selects all rows.
     pub condition: String,
 }
 
 impl Table {
-    /// With its schema, for SQL.
+    /// The schema-qualified name, quoted for SQL.
     pub fn quoted(&self) -> String {
         format!("{}.{}", quoted(&self.schema), quoted(&self.name))
     }

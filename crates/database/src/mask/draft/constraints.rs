@@ -1,11 +1,12 @@
-//! Reads bounds and lists of values from the `CHECK` constraints of one column, as `pg_get_constraintdef` prints them.
+//! Parses the `CHECK` constraints of one column, as `pg_get_constraintdef` prints them.
 //!
-//! It ignores any other form. Such a constraint is still reported as not checked.
+//! Only numeric bounds and lists of allowed values are recognized. Other constraints are ignored here, but the check
+//! of the rules still reports their columns as not checked.
 
 use reeve_domain::backup::mask::rules::Decimal;
 
-/// The lowest and the highest value allowed. A strict bound is moved inwards by one unit of the last of `decimals`
-/// decimal places.
+/// The lowest and the highest allowed value that have at most `decimals` decimal places. Both are inclusive: with one
+/// decimal place, `> 0.5` gives 0.6.
 pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<Decimal>, Option<Decimal>) {
     let step = 10i64.pow((Decimal::SCALE - decimals).max(0).unsigned_abs());
     let (mut lows, mut highs) = (Vec::new(), Vec::new());
@@ -13,7 +14,7 @@ pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<
         let Some((operator, operand)) = condition.split_once(' ') else {
             continue;
         };
-        // A cast is all that may follow the number.
+        // Only a cast may follow the number.
         let (number, cast) = operand.split_once("::").unwrap_or((operand, ""));
         let is_cast = cast.chars().all(|c| c.is_ascii_lowercase() || c == ' ' || c == ':');
         let Some(Decimal(number)) = Decimal::parse(number.trim_matches('\'')).filter(|_| is_cast) else {
@@ -38,7 +39,8 @@ pub(super) fn lists_values(checks: &[String], column: &str) -> bool {
     conditions(checks, column).any(|condition| condition.starts_with("= ANY ARRAY["))
 }
 
-/// What follows the column's name in each condition that must hold, without parentheses.
+/// The conditions that every value of the column must meet, without the column's name and without parentheses. For
+/// example, `(pulse >= 20)` gives `>= 20`.
 fn conditions(checks: &[String], column: &str) -> impl Iterator<Item = String> {
     checks.iter().flat_map(move |check| {
         let check = check.replace(['(', ')', '"'], "");
@@ -51,7 +53,7 @@ fn conditions(checks: &[String], column: &str) -> impl Iterator<Item = String> {
             Some((first, rest)) if after_name(first).as_deref() == Some("IS NULL") => rest,
             _ => check,
         };
-        // `NOT ` also excludes a NOT VALID constraint, which older rows may violate.
+        // The test for `NOT ` also skips NOT VALID constraints, which older rows may violate.
         let is_plain = !check.contains(" OR ") && !check.contains("NOT ") && !check.contains("CASE");
         let parts = check.split(" AND ").filter(|_| is_plain);
         parts.filter_map(after_name).collect::<Vec<_>>()

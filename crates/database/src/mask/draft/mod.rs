@@ -1,6 +1,7 @@
-//! Drafts a rules file from the names, types and keys of a schema. It reads no row.
+//! Drafts a file of masking rules from the names, types and keys of a schema, without reading any rows.
 //!
-//! Columns that the draft keeps unmasked are marked for review. A column that has no safe rule is left without one.
+//! Columns that the draft keeps unmasked are marked for review. If no rule is safe for a column, the user must choose
+//! the rule.
 
 mod constraints;
 mod names;
@@ -32,7 +33,7 @@ empty = []
 # Judging by names, the tables below hold no personal data. To keep one, remove its # and delete its section below.
 [keep]
 "#;
-/// The history tables of tools that Reeve runs only as external commands.
+/// The history tables of the migration tools that Reeve runs only as external commands.
 const OTHER_HISTORIES: [&str; 7] = [
     "alembic_version",
     "ar_internal_metadata",
@@ -43,7 +44,7 @@ const OTHER_HISTORIES: [&str; 7] = [
     "__EFMigrationsHistory",
 ];
 
-// Writing to a string cannot fail, so the results are dropped.
+// Writing to a string cannot fail, so the results of `writeln!` are ignored.
 pub fn write(schema: &Schema) -> String {
     let (mut text, relations) = (HEADER.to_owned(), Relations::new(schema));
     let _ = match relations.person {
@@ -73,7 +74,7 @@ pub fn write(schema: &Schema) -> String {
             let column = key(&attribute.column.name);
             let type_name = attribute.column.type_name.replace(char::is_control, "?");
             let line = match is_history(table) {
-                // Prisma stores the error of a failed migration there, which may quote a row.
+                // Prisma stores the error of a failed migration in `logs`, and that error may quote a row.
                 true if column == "logs" => Some((Rule::Null, String::new())),
                 true => Some((Rule::Keep, "; migration history".to_owned())),
                 false => suggest(&relations, name, subject, attribute).map(|(rule, doubt)| {
@@ -130,7 +131,7 @@ fn key(name: &str) -> String {
     }
 }
 
-/// A basic string of TOML, on one line.
+/// Formats `text` as a TOML basic string on one line.
 fn quoted(text: &str) -> String {
     let escape = |c: char| match c {
         '"' | '\\' => format!("\\{c}"),

@@ -1,8 +1,8 @@
-//! Guesses from the name of a column or a table what it holds.
+//! Uses the name of a column or a table to guess what it contains.
 
 use reeve_domain::backup::mask::rules::Fake;
 
-/// The first entry that shares a word with the name wins.
+/// Maps words in a column's name to a kind of fake value. The first entry with a matching word wins.
 #[rustfmt::skip]
 const FAKES: [(&[&str], Fake); 10] = [
     (&["email", "emails"], Fake::Email),
@@ -24,7 +24,8 @@ const STATUSES: [&str; 24] = [
     "loai", "donvi",
 ];
 const CODE_SYSTEMS: [&str; 9] = ["icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg"];
-/// Before `code`, these words name a classification. Any other code may identify a person, such as `patient_code`.
+/// With one of these words, a name that ends in `code` refers to a classification, as in `diagnosis_code`. Other
+/// codes, such as `patient_code`, may identify a person.
 const CLASSIFIED: [&str; 7] = ["diagnosis", "procedure", "drug", "country", "error", "reason", "result"];
 const BIRTH: [&str; 7] = ["birth", "born", "dob", "birthday", "birthdate", "ngaysinh", "namsinh"];
 const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];
@@ -40,7 +41,7 @@ const PEOPLE: [&str; 16] = [
     "customer", "client", "member", "contact", "benhnhan", "nhanvien",
 ];
 const STAFF: [&str; 7] = ["staff", "employee", "doctor", "nurse", "provider", "practitioner", "nhanvien"];
-/// Words for free text, and for the role that a person has in a row.
+/// Words that suggest free text, or a reference to a person.
 #[rustfmt::skip]
 const ABOUT_A_PERSON: [&str; 9] = [
     "message", "note", "notes", "comment", "body", "recipient", "sender", "subject", "owner",
@@ -60,7 +61,7 @@ impl Name {
         Name(spaced.split_whitespace().map(str::to_lowercase).collect())
     }
 
-    /// The words without anything between them.
+    /// The words, joined without a separator.
     pub(super) fn joined(&self) -> String {
         self.0.concat()
     }
@@ -70,8 +71,8 @@ impl Name {
         (0..self.0.len()).map(|start| self.0[start..].concat())
     }
 
-    /// Whether the name has one of the wanted words. Up to three consecutive words may be joined: `first_name` has
-    /// `firstname`.
+    /// Whether the name contains one of the `wanted` words. Up to three consecutive words may be joined, so
+    /// `first_name` matches `firstname`.
     pub(super) fn has(&self, wanted: &[&str]) -> bool {
         let mut runs = (1..=3).flat_map(|length| self.0.windows(length));
         runs.any(|run| wanted.contains(&run.concat().as_str()))
@@ -98,7 +99,7 @@ impl Name {
         self.ends_with(&["id", "ids", "uuid"])
     }
 
-    /// A status, or a code of a classification.
+    /// Whether the name suggests a status, or a code from a classification such as ICD.
     pub(super) fn is_code(&self) -> bool {
         let is_classified = self.has(&CLASSIFIED) || self.has(&STATUSES) || self.has(&CODE_SYSTEMS);
         self.ends_with(&STATUSES)
@@ -106,7 +107,7 @@ impl Name {
             || (self.ends_with(&["code"]) && is_classified && !self.is_personal())
     }
 
-    /// A number or a text that identifies a person or a thing, and measures nothing.
+    /// Whether the name suggests a value that identifies a person or a thing, rather than a measurement.
     pub(super) fn is_identifier(&self) -> bool {
         self.has(&IDENTIFIERS)
             || self.ends_with(&["number", "no", "code", "key"]) && !self.has(&["value"])
@@ -126,8 +127,8 @@ impl Name {
         self.is_birth() || self.has(&SEX)
     }
 
-    /// Whether the column suggests personal data, which rules out a code table. A plain `name` does not, since codes
-    /// have names too.
+    /// Whether a column's name suggests personal data. A table with such a column is not a code table. The word `name`
+    /// alone does not count, because code tables have `name` columns too.
     pub(super) fn is_personal(&self) -> bool {
         self.describes_a_person()
             || self.is_coordinate()
@@ -149,8 +150,8 @@ impl Name {
         self.singulars().iter().any(is_staff)
     }
 
-    /// Whether a table's name suggests personal identifiers, as `insurance_cards` does. `card_types` is a list of
-    /// codes.
+    /// Whether a table's name suggests personal identifiers, such as `insurance_cards`. A name such as `card_types`
+    /// does not count, because it suggests a list of codes.
     pub(super) fn names_identifiers(&self) -> bool {
         let is_identifier =
             |one: &String| IDENTIFIERS.iter().any(|word| word.len() > 3 && one.ends_with(word));

@@ -1,5 +1,5 @@
-//! Guesses from a schema's keys which table holds the people, which column links each other table to a person, and
-//! which tables list codes.
+//! Uses a schema's keys to guess which table holds the people and which tables list codes. For every other table, it
+//! also guesses the column that links a row to a person.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ type Place<'a> = (&'a str, &'a str);
 struct Link<'a> {
     from: &'a Attribute,
     to: Place<'a>,
-    /// A foreign key declares the link. Otherwise only the column's name suggests it.
+    /// True if a foreign key declares the link, and false if the link was guessed from the column's name.
     is_declared: bool,
 }
 
@@ -24,7 +24,7 @@ struct Link<'a> {
 pub(super) struct Subject<'a> {
     pub(super) column: &'a str,
     pub(super) is_person: bool,
-    /// What the user should review.
+    /// The reason why the user should review this choice of column.
     pub(super) doubt: Option<&'static str>,
 }
 
@@ -33,10 +33,10 @@ pub(super) struct Relations<'a> {
     /// Every table has an entry in this map and in `links`.
     unique_keys: BTreeMap<&'a str, Vec<&'a UniqueKey>>,
     links: BTreeMap<&'a str, Vec<Link<'a>>>,
-    /// Both sides of each foreign key.
+    /// The columns on both sides of each foreign key.
     joined: BTreeSet<Place<'a>>,
     pub(super) person: Option<Place<'a>>,
-    /// The person's table, and those that refer to it, directly or not.
+    /// The table of people, and the tables that refer to it directly or indirectly.
     of_person: BTreeSet<&'a str>,
     /// The tables with no sign of personal data, either in themselves or in the tables that they refer to.
     pub(super) impersonal: BTreeSet<&'a str>,
@@ -72,14 +72,15 @@ impl<'a> Relations<'a> {
         self.joined.contains(&(table, column))
     }
 
-    /// The unique keys that have a column, or one that is generated from it.
+    /// The unique keys that include `column` itself, or a column that is generated from it.
     pub(super) fn keys_with(&self, table: &str, column: &String) -> Vec<&'a UniqueKey> {
         let has =
             |key: &&UniqueKey| key.columns.contains(column) || self.schema.sources_of(key).contains(&column);
         self.unique_keys[table].iter().copied().filter(has).collect()
     }
 
-    /// Whether a column is the key of a code table, or refers to one. Columns that join each other get the same result.
+    /// Whether a column is the key of a code table, or refers to such a key. The result is the same on both sides of a
+    /// foreign key.
     pub(super) fn is_code_key(&self, table: &'a str, column: &'a str) -> bool {
         let (mut place, mut seen) = ((table, column), BTreeSet::new());
         while seen.insert(place)
@@ -147,7 +148,8 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// Many applications declare only some of their foreign keys: `patient_id` probably refers to `patients`.
+    /// Guesses links from column names, because many applications declare only some of their foreign keys. For
+    /// example, `patient_id` probably refers to `patients`.
     fn add_links_by_name(&mut self) {
         let schema = self.schema;
         let mut targets: BTreeMap<String, Vec<Place>> = BTreeMap::new();
@@ -178,13 +180,15 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// The key that most tables with dates refer to. A table that describes people is preferred.
+    /// Guesses the key column of the table of people. It picks the key that the most tables with dates refer to, and
+    /// prefers a table that describes people.
     fn find_person(&self) -> Option<Place<'a>> {
         let mut scores: BTreeMap<Place, usize> = BTreeMap::new();
         for (table, links) in &self.links {
             let has_dates = self.schema.tables[*table].stored().any(|column| kind(column) == Kind::Date);
             for link in links.iter().filter(|link| link.to.0 != *table) {
-                // A row belongs to one person, so several links to the same table suggest codes or places instead.
+                // A row usually belongs to one person. If it has several links to the same table, that table more
+                // likely lists codes or places.
                 let is_only = links.iter().filter(|other| other.to == link.to).count() == 1;
                 let weight = usize::from(has_dates && is_only) * if link.from.not_null { 3 } else { 1 };
                 *scores.entry(link.to).or_default() += weight;
@@ -195,7 +199,8 @@ impl<'a> Relations<'a> {
                 scores.entry((table, key)).or_default();
             }
         }
-        // A key that refers to another table, such as the tenant's id in a composite key, is not a person's own.
+        // Skip a column that itself refers to another table, such as the tenant's id in a composite key. Such a
+        // column does not identify a person, unless it is also the key of its row.
         let is_own = |(table, column): &Place| {
             let refers = |link: &Link| link.from.column.name == *column && link.is_declared;
             self.row_key(table) == Some(*column) || !self.links[table].iter().any(refers)
@@ -231,7 +236,8 @@ impl<'a> Relations<'a> {
         tables().filter(|table| !personal.contains(table)).collect()
     }
 
-    /// Impersonal tables that others refer to and that look like lists of codes, and the tables that those refer to.
+    /// Finds the code tables. A code table has no personal data, looks like a list of codes, and is referenced by a
+    /// column. Any table that a code table refers to is a code table too.
     fn find_code_tables(&self) -> BTreeSet<&'a str> {
         let referenced: BTreeSet<&str> = self.links.values().flatten().map(|link| link.to.0).collect();
         let lists_codes = |table: &&str| {
@@ -248,7 +254,7 @@ impl<'a> Relations<'a> {
         found
     }
 
-    /// Adds the tables that refer to these, directly or not.
+    /// Extends `tables` with every table that refers to one of them, directly or indirectly.
     fn with_referrers(&self, mut tables: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
         let mut referrers: BTreeMap<&str, Vec<&'a str>> = BTreeMap::new();
         for (table, links) in &self.links {

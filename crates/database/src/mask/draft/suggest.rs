@@ -1,4 +1,4 @@
-//! Suggests the rule for one column, with what the user should review about it.
+//! Suggests a masking rule for one column, and gives a reason if the user should review that rule.
 
 use reeve_domain::backup::mask::rules::{Decimal, Fake, Noise, Rule};
 
@@ -13,7 +13,7 @@ const SHIFT_DAYS: u32 = 180;
 const NOISE_PERCENT: i32 = 5;
 const KEPT: &str = "it is kept, and may say something about a person";
 const KEPT_CODE: &str = "it is kept as a code or a status, and may say something about a person";
-/// Numbers that order the rows of a unique key.
+/// Words that suggest a position in a sequence. An integer column with such a name is kept if it is in a unique key.
 const POSITIONS: [&str; 8] = ["year", "quarter", "month", "week", "version", "position", "line", "rank"];
 
 /// A rule, and the reason to review it.
@@ -28,7 +28,7 @@ struct Facts<'a> {
     subject: Option<Subject<'a>>,
 }
 
-/// `None`: there is no safe rule.
+/// Returns `None` if no rule is safe for the column.
 pub(super) fn suggest<'a>(
     relations: &Relations<'a>,
     table: &'a str,
@@ -65,8 +65,8 @@ pub(super) fn suggest<'a>(
 }
 
 impl Facts<'_> {
-    /// Whether the column holds a code. A column that is unique by itself identifies its row, whatever its name, so it
-    /// is not one.
+    /// Whether the column holds a code, judging by its constraints or its name. The name is ignored if the column is
+    /// unique by itself, because its value then identifies a row.
     fn is_code(&self) -> bool {
         let is_listed = constraints::lists_values(&self.attribute.checks, &self.attribute.column.name);
         is_listed || (self.name.is_code() && self.keys.iter().all(|key| key.columns.len() > 1))
@@ -127,7 +127,8 @@ impl Facts<'_> {
         if name.is_birth() && name.has(&["month", "day"]) {
             return Some((self.null_or("1"), None));
         }
-        // A date can be stored as a number, such as 19840213. A birth weight, however, is a measurement.
+        // A date can be stored as a number, such as 19840213. The word `birth` alone does not imply a date, because a
+        // birth weight is a measurement.
         let is_date = name.has(&["date", "dob", "birthday", "birthdate", "ngay"]);
         if is_date && is_integer && !name.has(&["year"]) {
             return self.blank();
@@ -156,7 +157,7 @@ impl Facts<'_> {
         Some((rule, Some("it stays close to the real value")))
     }
 
-    /// Removes the value.
+    /// Suggests a rule that removes the value, usually by replacing it with NULL or a constant.
     fn blank(&self) -> Option<Suggestion> {
         let type_name = self.attribute.column.type_name.as_str();
         if !self.keys.is_empty() {

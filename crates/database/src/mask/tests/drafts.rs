@@ -1,9 +1,9 @@
-//! What a draft guesses from names, types and keys.
+//! Tests the masking rules that a draft suggests from names, types and keys.
 
 use super::*;
 
-/// Each table is `name: column type, …`. `!` is NOT NULL, `>table` references that table's first column, and the first
-/// column is the primary key. A `CHECK` may follow a type.
+/// Drafts rules for `tables`. Each table is written as `name: column type, …`, and its first column is the primary
+/// key. After a type, `!` means NOT NULL, and `>table` is a foreign key to that table. A `CHECK` may follow.
 fn draft_of(tables: &[&str]) -> String {
     let (mut schema, mut keys) = (schema::Schema::default(), Vec::new());
     let tables = || tables.iter().map(|table| table.split_once(": ").unwrap());
@@ -39,7 +39,8 @@ fn draft_of(tables: &[&str]) -> String {
     draft
 }
 
-/// Asserts that a line begins with `start`, and is marked for review if and only if `doubt` is not empty.
+/// Asserts that a line begins with `start`, and that its review note contains `doubt`. If `doubt` is empty, the line
+/// must have no review note.
 fn assert_line(draft: &str, start: &str, doubt: &str) {
     let line = draft.lines().find(|line| line.starts_with(start));
     let line = line.unwrap_or_else(|| panic!("no {start} in {draft}"));
@@ -48,7 +49,7 @@ fn assert_line(draft: &str, start: &str, doubt: &str) {
 }
 
 #[test]
-fn the_person_is_found_from_foreign_keys_alone() {
+fn the_table_of_people_is_found_from_foreign_keys_alone() {
     let draft = draft_of(&[
         "a: k integer!, d0 date",
         "z: k integer!",

@@ -21,7 +21,7 @@ fn rule_of(column: &str, rule: &str) -> v1::MaskColumn {
     }
 }
 
-/// Each of `tables` is a table's name, followed either by `column=rule` for each column or by `empty`.
+/// Each entry of `tables` starts with a table's name. The rest is either `column=rule` for each column, or `empty`.
 fn masker(tables: &[&str], key: &str) -> Masker {
     let table = |text: &&str| {
         let mut words = text.split(' ');
@@ -42,7 +42,7 @@ fn column(name: &str, type_name: &str) -> Column {
     Column { name: name.to_owned(), type_name: type_name.to_owned() }
 }
 
-/// Masks the values of one column.
+/// Returns a function that masks the values of one column.
 fn one(rule: &str, type_name: &str) -> impl Fn(&str) -> String + use<> {
     let masker = masker(&[&format!("t c={rule}")], "key");
     let table = masker.table("s", "t", &[column("c", type_name)]).unwrap();
@@ -86,7 +86,7 @@ fn text_keeps_its_form_and_stays_unique() {
 }
 
 #[test]
-fn another_key_gives_other_values() {
+fn a_different_key_gives_different_masked_values() {
     let with = |key| {
         let table = masker(&["t c=hash"], key).table("s", "t", &[column("c", "uuid")]).unwrap();
         table.mask(0, &[Some("0f8fad5b-d9cb-469f-a165-70867728950e")]).unwrap().unwrap()
@@ -155,7 +155,7 @@ fn rows_are_masked_field_by_field() {
     assert_eq!(empty.mask_rows("Lan\n".into()).unwrap(), (Vec::new(), 0));
 }
 
-/// Patients with a unique code, and their visits, which are partitioned.
+/// A schema with a table of patients, who each have a unique code, and a partitioned table of their visits.
 fn clinic() -> schema::Schema {
     let table = |name: &str, columns: &[(&str, &str)]| {
         let attribute = |(name, type_name): &(&str, &str)| Attribute {
@@ -231,7 +231,7 @@ fn rules_are_checked_against_columns_and_keys() {
 }
 
 #[test]
-fn generated_columns_and_full_matches_are_checked() {
+fn generated_columns_and_match_full_foreign_keys_are_checked() {
     let mut schema = clinic();
     schema.unique_keys.clear();
     schema.foreign_keys.clear();

@@ -1,4 +1,4 @@
-//! Noise, paths in JSON, bounded shifts and Vietnamese names.
+//! Tests the masking rules for noise, JSON paths, bounded date shifts and Vietnamese names.
 
 use super::*;
 
@@ -110,7 +110,7 @@ fn only_named_paths_of_a_document_are_kept() {
 }
 
 #[test]
-fn values_in_a_document_match_those_in_columns() {
+fn a_value_is_masked_the_same_in_a_json_document_as_in_a_column() {
     const UUID: &str = "0f8fad5b-d9cb-469f-a165-70867728950e";
     let document =
         format!(r#"{{"id": [7, "HN-1", "{UUID}"], "at": ["2020-01-15", "2020-01-15T10:00:00Z"]}}"#);

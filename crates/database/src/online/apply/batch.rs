@@ -1,6 +1,7 @@
 //! Collects a move's row changes, and turns them into the statements of one SQL script.
 //!
-//! Triggers and foreign keys do not fire, so the order among tables matters only for a few `CHECK` constraints.
+//! Triggers and foreign key checks do not fire while the script runs. The order of changes across tables therefore
+//! matters only for `CHECK` constraints that may read other tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,13 +31,14 @@ pub(super) struct Batch {
     /// The changes that are not in `script` yet, so that later changes can still merge with them. The key is the
     /// table's OID on the source.
     open: BTreeMap<u32, Changes>,
-    /// The table of the last change, and whether the order of its changes matters.
+    /// The table of the most recent change, and whether that table's changes must stay in order with those of other
+    /// tables.
     last: Option<(u32, bool)>,
     bytes: usize,
 }
 
 impl Batch {
-    /// Its approximate size in memory.
+    /// The batch's approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -62,8 +64,9 @@ impl Batch {
     pub(super) fn truncate(&mut self, tables: &[&Arc<Table>]) {
         self.close_all();
         let oids: BTreeSet<i64> = tables.iter().map(|table| table.definition.oid).collect();
-        // On the source, the `TRUNCATE` may also have covered unlogged or partitioned tables that reference these. The
-        // message does not list such tables, and `TRUNCATE` fails without them. In that case, use `DELETE`.
+        // `TRUNCATE` fails unless it also names every table that references one of `tables`. The replication message
+        // omits unlogged and partitioned tables, even if the source truncated them too. If a referencing table is
+        // missing, use `DELETE` instead.
         let mut referencing = tables.iter().flat_map(|table| &table.definition.referenced_by);
         let can_truncate = referencing.all(|oid| oids.contains(oid));
         let names = tables.iter().map(|table| format!("ONLY {}", table.definition.label));
@@ -79,7 +82,7 @@ impl Batch {
         }
     }
 
-    /// Later changes of this table are not merged with the earlier ones.
+    /// Turns a table's pending changes into statements. Later changes to the table are not merged with them.
     pub(super) fn close_table(&mut self, id: u32) {
         let Some(Changes { table, all, .. }) = self.open.remove(&id) else {
             return;

@@ -1,5 +1,5 @@
-//! Describes the tables of the copy (a move's target database), and maps the source's description of a table to them.
-//! Columns are matched by name.
+//! Describes the tables of the copy, which is a move's target database. Each table that the source sends is matched to
+//! a table of the copy, and the columns are matched by name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ pub(super) struct Definition {
     pub oid: i64,
     pub schema: String,
     name: String,
-    /// With its schema, quoted for SQL.
+    /// The schema-qualified name, quoted for SQL.
     pub label: String,
-    /// The tables whose foreign keys reference it.
+    /// The OIDs of the tables whose foreign keys reference this table.
     pub referenced_by: Vec<i64>,
     /// A `CHECK` constraint calls a function that may read other tables, so the order of changes matters.
     pub has_reading_check: bool,
@@ -40,16 +40,16 @@ pub(super) struct Column {
     pub type_name: String,
     is_generated: bool,
     pub is_always_identity: bool,
-    /// Its type is quick to compare, and usually has many values.
+    /// The column's type is quick to compare, and usually has many distinct values.
     pub is_cheap: bool,
 }
 
 #[derive(Deserialize)]
 struct Index {
-    /// True for an exclusion constraint's index too.
+    /// The index of an exclusion constraint also counts as unique.
     is_unique: bool,
-    /// The key columns. `None` is an expression, or a column that the index cannot search by equality. Empty for a
-    /// partial index.
+    /// The key columns. An entry is `None` for an expression, or for a column that the index cannot search by
+    /// equality. The list is empty for a partial index.
     keys: Vec<Option<IndexKey>>,
 }
 
@@ -59,16 +59,16 @@ pub(super) struct IndexKey {
     pub column: String,
     pub type_name: String,
     pub collation: Option<String>,
-    /// Such as `OPERATOR(pg_catalog.=)`.
+    /// The equality operator, such as `OPERATOR(pg_catalog.=)`.
     pub equals: String,
 }
 
 /// A table as the source sends it. Below, "row" means the values of `columns`, and "key" the values at `key_fields`.
 pub(super) struct Table {
-    /// The source's OID.
+    /// The table's OID on the source.
     pub id: u32,
     pub definition: Arc<Definition>,
-    /// How many values the source sends.
+    /// The number of values in each tuple that the source sends.
     pub width: usize,
     /// The columns, excluding generated ones, which the copy computes.
     pub columns: Vec<Column>,
@@ -78,8 +78,8 @@ pub(super) struct Table {
     pub key_fields: Vec<usize>,
     /// The replica identity is the entire row, so several rows may have the same key.
     pub is_full: bool,
-    /// The columns of the index that finds rows, each with its position in the key. It can be empty only with
-    /// `REPLICA IDENTITY FULL`.
+    /// The index columns that are used to find a row, each with its position in the key. The list can be empty only
+    /// with `REPLICA IDENTITY FULL`.
     pub lookup: Vec<(usize, IndexKey)>,
     /// The positions in the row that an `UPDATE` sets. Empty if rows are deleted and inserted instead.
     pub updated: Vec<usize>,
@@ -147,7 +147,7 @@ impl Catalog {
 }
 
 impl Definition {
-    /// Prefers a unique index, and then the one with the most columns.
+    /// Chooses the index for finding rows. Prefers a unique index, and then the index with the most usable columns.
     fn best_lookup(&self, key: &[&str]) -> Vec<(usize, IndexKey)> {
         let usable = self.indexes.iter().rev().map(|index| {
             let lookup = index.leading(key);
@@ -185,8 +185,8 @@ impl Table {
         self.lookup = index.leading(key);
         let others = self.columns.iter().enumerate();
         let others: Vec<_> = others.filter(|(_, one)| !key.contains(&one.name.as_str())).collect();
-        // One UPDATE cannot swap the unique values of two rows, and no UPDATE can set a `GENERATED ALWAYS` identity
-        // column.
+        // A single UPDATE cannot swap the unique values of two rows, and no UPDATE can set a `GENERATED ALWAYS`
+        // identity column. If either could be needed, leave `updated` empty, so that rows are deleted and inserted.
         let has_other_unique = indexes.iter().any(|index| index.is_unique && !is_of_key(&index));
         if !has_other_unique && others.iter().all(|(_, one)| !one.is_always_identity) {
             self.updated = others.iter().map(|(place, _)| *place).collect();

@@ -1,7 +1,8 @@
 //! Merges the changes of one table into their net effect on each row.
 //!
-//! Keys are compared as text. That is correct even for equal values with different texts, such as `1.0` and `1.00`:
-//! PostgreSQL sends the old key whenever its bytes change, so each row can be followed by its exact text.
+//! Keys are compared as text, although equal values such as `1.0` and `1.00` can have different texts. This is correct
+//! because PostgreSQL sends the old key whenever the key's bytes change. A row can therefore always be tracked by the
+//! exact text of its key.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,22 +14,23 @@ use super::diverged;
 use crate::cdc::pgoutput::{Malformed, Tuple};
 use crate::error::Error;
 
-/// The memory of a change in addition to its values.
+/// The memory that a change uses in addition to its values.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Values as the elements of a binary array: each has its length, or -1 for NULL, before its text.
+/// Values encoded like the elements of a PostgreSQL binary array. Each is a length, or -1 for NULL, followed by the
+/// text.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Values(pub Bytes);
 
-/// What happens to one row.
+/// The net change to one row.
 #[derive(Default)]
 pub(super) struct Change {
     /// The row's current key in the target database. `None`: the row is new.
     pub old: Option<Values>,
     /// The row's new values. `None`: the row is deleted.
     pub new: Option<Values>,
-    /// The positions in `new` that keep the copy's value: TOAST values, which the source does not send unless they
-    /// change.
+    /// The positions in `new` where the target database keeps its current value. These are unchanged TOAST values,
+    /// which the source does not send.
     pub kept: Vec<usize>,
     pub has_same_key: bool,
     /// The index in [`Changes::all`] of another row with the same key. Only `REPLICA IDENTITY FULL` allows such
@@ -39,7 +41,7 @@ pub(super) struct Change {
 pub(super) struct Changes {
     pub table: Arc<Table>,
     pub all: Vec<Change>,
-    /// For each row that exists after these changes, its index in `all`, by the row's resulting key.
+    /// Covers the rows that still exist after these changes. Maps each row's new key to the row's index in `all`.
     present: HashMap<Values, usize>,
 }
 
@@ -48,7 +50,7 @@ impl Changes {
         Changes { table, all: Vec::new(), present: HashMap::new() }
     }
 
-    /// Adds an insert, an update or a delete. Returns an estimate of the memory that this added.
+    /// Adds an insert, an update or a delete. Returns an estimate of the additional memory used.
     pub(super) fn add(&mut self, old: Option<&Tuple<'_>>, new: Option<&Tuple<'_>>) -> Result<usize, Error> {
         let table = &*self.table;
         if old.iter().chain(&new).any(|tuple| tuple.values.len() != table.width) {
@@ -81,7 +83,7 @@ impl Changes {
             return Ok(bytes);
         };
 
-        // An unchanged value of the key is in the old tuple.
+        // The new tuple omits unchanged TOAST values. If such a value is part of the key, take it from the old tuple.
         let sent = |field: usize| match new.unchanged.contains(&field) {
             false => Some(new.values[field]),
             true => old.filter(|_| table.key_fields.contains(&field)).map(|old| old.values[field]),

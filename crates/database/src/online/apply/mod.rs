@@ -32,34 +32,35 @@ use super::position::SCHEMA;
 use crate::cdc::pgoutput::{self, Malformed, Message};
 use crate::error::Error;
 
-/// The code of the error for a change that does not fit the copy's rows.
+/// The error code for a change that cannot be applied because the copy's rows differ from the source's.
 pub const DIVERGED: &str = "COPY_DIVERGED";
 
 /// A batch is written once it takes this much memory. One batch fills while another is being written.
 const BATCH_BYTES: usize = 16 << 20;
 
-/// The only writer of a copy. It cannot be used after an error; open a new one.
+/// Applies the source's changes to a copy. Only one applier can write to a copy at a time. After an error, open a new
+/// applier.
 pub struct Applier {
     catalog: Catalog,
-    /// By the source's OID.
+    /// The tables, by their OID on the source.
     tables: HashMap<u32, Arc<Table>>,
     batch: Batch,
     /// `None` while a batch is being written, and after an error.
     writer: Option<Writer>,
     writing: JoinSet<Result<Writer, Error>>,
     source: Transaction,
-    /// The end of the last transaction that was pushed.
+    /// The end LSN of the last transaction that was pushed.
     received: u64,
     stored: u64,
     rows: u64,
 }
 
-/// The source's transaction whose messages are arriving.
+/// How the applier treats the source transaction that it is currently receiving.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Transaction {
     None,
     Applied,
-    /// The copy has it already.
+    /// The copy already has this transaction.
     Skipped,
 }
 
@@ -95,7 +96,7 @@ impl Applier {
         self.source == Transaction::None
     }
 
-    /// Takes one message of `pgoutput`. If the call is cancelled while it waits, the message is still applied.
+    /// Accepts one `pgoutput` message. If the call is cancelled while it waits, the message is still applied.
     pub async fn push(&mut self, message: Bytes) -> Result<(), Error> {
         let taken = self.take(&message);
         drop(message);
@@ -114,7 +115,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Commits what was pushed, and returns the stored position. Inside a source's transaction it does nothing.
+    /// Commits the pushed changes, and returns the stored position. Does nothing in the middle of a source transaction.
     ///
     /// The caller must have pushed every transaction that committed before `reached_lsn`. Cancelling the call loses
     /// nothing.
@@ -129,8 +130,8 @@ impl Applier {
         Ok(self.stored)
     }
 
-    /// Flushes, and opens a transaction in which the caller can write what logical decoding does not carry, such as
-    /// sequences. End it with [`Applier::complete`], [`Applier::commit`] or [`Applier::roll_back`].
+    /// Flushes, and then opens a transaction for data that logical decoding omits, such as sequences. The caller must
+    /// end the transaction with [`Applier::complete`], [`Applier::commit`] or [`Applier::roll_back`].
     pub async fn begin(&mut self) -> Result<&mut PgConnection, Error> {
         if !self.is_between_transactions() {
             return Err(out_of_order());
@@ -145,12 +146,12 @@ impl Applier {
         self.idle_writer().await?.complete(identities).await
     }
 
-    /// Commits what was done since [`Applier::begin`]. The copy stays incomplete.
+    /// Commits the transaction that [`Applier::begin`] opened. The copy stays incomplete.
     pub async fn commit(&mut self) -> Result<(), Error> {
         self.idle_writer().await?.commit().await
     }
 
-    /// Undoes what was done since [`Applier::begin`]. Does nothing if that was not called.
+    /// Rolls back the transaction that [`Applier::begin`] opened, if there is one.
     pub async fn roll_back(&mut self) -> Result<(), Error> {
         self.idle_writer().await?.roll_back().await
     }
@@ -197,7 +198,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Hands the batch to the writer once that is idle. With a position, the writer then commits.
+    /// Waits until the writer is idle, and hands it the batch. If `commit_at` is set, the writer also commits.
     async fn start_writing(&mut self, commit_at: Option<u64>) -> Result<(), Error> {
         self.idle_writer().await?;
         let mut writer = self.writer.take().ok_or_else(stopped)?;
@@ -228,7 +229,7 @@ pub async fn stage_view(session: &mut PgConnection, view: &str) -> Result<String
 }
 
 fn out_of_order() -> Error {
-    Error::retry("CONNECTION", "a transaction of the source arrived only in part")
+    Error::retry("CONNECTION", "only part of a transaction arrived from the source")
 }
 
 fn stopped() -> Error {

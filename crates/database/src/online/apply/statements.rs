@@ -1,8 +1,9 @@
 //! Builds the statements that apply a batch of changes to one table. They read the changes from the staging table
 //! [`CHANGES`].
 //!
-//! They run under the tenant's `search_path`, so they name every function and operator with its schema. They contain no
-//! join: the copy's statistics may be far off, and a bad join of two large sets would take hours.
+//! The statements run under the tenant's `search_path`, so they name every function and operator with its schema. They
+//! avoid joins, because the copy's planner statistics may be far off, and a badly planned join of two large sets would
+//! take hours.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,8 @@ use super::catalog::{IndexKey, Table};
 use super::changes::Change;
 use crate::identifiers::quoted;
 
-/// The temporary staging table. Its column `part` holds the index, within the script, of the statement that applies the
-/// row.
+/// The temporary staging table. In each row, the column `part` identifies the statement that applies the row. Its
+/// value is the statement's index in the script.
 pub(super) const CHANGES: &str = "pg_temp._reeve_changes";
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
@@ -67,8 +68,8 @@ pub(super) fn replace(table: &Table, part: usize, changes: &[Change]) -> String 
     )
 }
 
-/// A subquery `s` with one statement's changes. `array_cat` reads each array once; otherwise every subscript would read
-/// it again.
+/// A subquery `s` that returns one statement's changes. `array_cat` loads each array into memory once. Without it,
+/// every subscript would read the stored array again.
 fn staged(part: usize) -> String {
     format!(
         "(SELECT pg_catalog.array_cat(c.old, '{{}}') AS old, pg_catalog.array_cat(c.new, '{{}}') AS new, c.kept \
@@ -76,7 +77,7 @@ fn staged(part: usize) -> String {
     )
 }
 
-/// Like [`staged`], with the `id` of the row that has each change's key.
+/// Like [`staged`], but adds a column `id`, which is the `ctid` of the table row that has the change's key.
 fn located(table: &Table, part: usize) -> String {
     let conditions = table.lookup.iter().map(|(place, key)| {
         let value = format!("s.old[{}]::{}", place + 1, key.type_name);
@@ -90,10 +91,10 @@ fn located(table: &Table, part: usize) -> String {
     )
 }
 
-/// For each change, finds one row whose text form equals the old values. That distinguishes `1.0` from `1.00`, and
-/// works for every type.
+/// A query that finds, for each change, one row whose text form equals the change's old values. Comparing text
+/// distinguishes `1.0` from `1.00`, and works for every type.
 ///
-/// It reads the table at most once. `IS TRUE` makes PostgreSQL hash a subquery instead of joining it.
+/// The query reads the table at most once. `IS TRUE` makes PostgreSQL hash a subquery instead of joining it.
 fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
     let (label, staged) = (&table.definition.label, staged(part));
     let text_of = |values: String| format!("ROW({values})::pg_catalog.text COLLATE pg_catalog.\"C\"");
@@ -127,8 +128,8 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
             conditions.collect::<Vec<_>>().join(" AND ")
         )
     };
-    // The changes are mixed in as rows with a NULL id. From each group of equal rows, select as many table rows as the
-    // group has changes.
+    // The query combines the table's rows with the changes, which get a NULL id, and groups them by their text. From
+    // a group with N changes, it selects N table rows.
     format!(
         "WITH wanted AS MATERIALIZED (SELECT {wanted} AS image FROM {staged}) \
          SELECT id FROM (\
@@ -167,7 +168,7 @@ fn kept_places(changes: &[Change]) -> BTreeSet<usize> {
     changes.iter().flat_map(|change| &change.kept).copied().collect()
 }
 
-/// A column's new value, or `former` for the changes that keep it.
+/// An expression for a column's new value. It gives `former` if a change keeps the column's current value.
 fn new_value(table: &Table, place: usize, former: Option<String>) -> String {
     let value = value(table, "new", place);
     match former {

@@ -1,8 +1,8 @@
-//! While a move applies changes to its target, disables the objects that would repeat the source's side effects, or
-//! reject rows that the source has.
+//! Disables certain triggers, rules and checks while a move applies changes to its target. They would otherwise repeat
+//! the source's side effects, or reject rows that the source has.
 //!
-//! These are triggers and rules with `ENABLE ALWAYS` or `ENABLE REPLICA`, and checks that are `NOT VALID`. They are
-//! turned on again in the same transaction, so no other session sees a change.
+//! The affected objects are triggers and rules with `ENABLE ALWAYS` or `ENABLE REPLICA`, and checks that are `NOT
+//! VALID`. They are enabled again in the same transaction, so no other session sees them disabled.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,24 +12,24 @@ use crate::backup::restore::search_path::{SET_CATALOG_ONLY, SearchPath};
 use crate::error::Error;
 use crate::online::login::run;
 
-/// `$1`: the names of tables, or NULL for all.
+/// Lists the objects to disable. `$1` is an array of table names, or NULL for all tables.
 const OBJECTS: &str = include_str!("triggers.sql");
 
-/// The table's OID, the statements that disable and enable the object, and whether to disable it while streaming
-/// changes. If that is false, it is disabled only for copying existing rows.
+/// The table's OID, the statements that disable and enable the object, and a flag. If the flag is false, the object is
+/// disabled only while existing rows are copied. If it is true, the object is also disabled for streamed changes.
 type Object = (i64, String, String, bool);
 
 /// The objects that are disabled in the open transaction. Maps the statement that disabled each one to the statement
 /// that enables it.
 #[derive(Default)]
-#[must_use = "run it before the transaction commits"]
+#[must_use = "call `run` before the transaction commits"]
 pub struct Suspended(BTreeMap<String, String>);
 
 /// The objects that must be off while changes are applied, by their table's OID.
 pub(super) struct Triggers(HashMap<i64, Vec<(String, String)>>);
 
 /// Disables the objects of these tables in the open transaction, so that rows can be copied into them. The names must
-/// be schema-qualified and quoted. It also sets the `search_path` that the tenant's functions need.
+/// be schema-qualified and quoted. Also sets the `search_path` that the tenant's functions need.
 pub async fn suspend_triggers(session: &mut PgConnection, tables: &[String]) -> Result<Suspended, Error> {
     let path = SearchPath::of_database(session).await?;
     let objects: Vec<Object> = sqlx::query_as(OBJECTS).bind(tables).fetch_all(&mut *session).await?;
@@ -41,7 +41,7 @@ pub async fn suspend_triggers(session: &mut PgConnection, tables: &[String]) -> 
 }
 
 impl Suspended {
-    /// Turns everything on again, and sets the `search_path` to the catalog.
+    /// Enables the objects again, and resets the `search_path` to the system catalog.
     pub async fn run(self, session: &mut PgConnection) -> Result<(), Error> {
         run(session, self.into_script()).await
     }
@@ -63,7 +63,7 @@ impl Triggers {
         Ok(Triggers(by_table))
     }
 
-    /// The statements that turn off a table's objects that are still on.
+    /// Returns the statements that disable a table's objects, skipping any objects that are already in `suspended`.
     pub(super) fn suspend(&self, table: i64, suspended: &mut Suspended) -> Vec<String> {
         let objects = self.0.get(&table).into_iter().flatten();
         let new = objects.filter(|(off, on)| suspended.0.insert(off.clone(), on.clone()).is_none());

@@ -1,4 +1,5 @@
-//! The applier's session: sends a batch's values, runs its script, and checks how many rows each statement hit.
+//! The applier's database session. It sends a batch's values, runs the batch's script, and checks how many rows each
+//! statement affected.
 
 use bytes::BufMut;
 use futures::TryStreamExt;
@@ -19,7 +20,8 @@ use crate::online::position::Token;
 use crate::server::capabilities::Capability;
 
 const APPLICATION_NAME: &str = "reeve-apply";
-/// Ends the session of an earlier applier, which may still hold the lock on the position after its connection broke.
+/// Ends the session of an earlier applier. That session can outlive its broken connection, and still hold the lock on
+/// the row that stores the position.
 const END_EARLIER: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = session_user \
     AND application_name = current_setting('application_name') AND pid <> pg_backend_pid()";
 const IS_REPLICA: &str = "SELECT current_setting('session_replication_role') = 'replica'";
@@ -30,7 +32,7 @@ const PREPARE: &str = "SET temp_buffers = '32MB'; SET enable_seqscan = off; SET 
     ALTER TABLE _reeve_changes ALTER old SET STORAGE EXTERNAL, ALTER new SET STORAGE EXTERNAL; \
     CREATE INDEX ON _reeve_changes (part)";
 
-/// The signature, the flags and the length of the extension of `COPY`'s binary format.
+/// The header of `COPY`'s binary format: the signature, the flags and the length of the header extension.
 const COPY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const SEND_BYTES: usize = 256 << 10;
 const TEXT_OID: u32 = 25;
@@ -48,9 +50,9 @@ pub(super) struct Writer {
 
 enum State {
     Idle,
-    /// A transaction has some of the source's changes.
+    /// A transaction is open, and holds uncommitted changes from the source.
     Applying(Suspended),
-    /// The caller of [`Writer::lend`] has a transaction.
+    /// A transaction is open, and the caller of [`Writer::lend`] is using it.
     Lent,
 }
 
@@ -143,7 +145,7 @@ impl Writer {
         for (number, part) in parts.iter().enumerate() {
             let (keys, columns) = (part.table.key_fields.len(), part.table.columns.len());
             for change in &part.changes {
-                // The count of fields, and the first one with its length.
+                // Write the number of fields, and then the length and value of the first field, `part`.
                 buffer.put_i16(4);
                 buffer.put_i32(4);
                 buffer.put_i32(number as i32);
@@ -153,7 +155,7 @@ impl Writer {
                         continue;
                     };
                     start_array(&mut buffer, TEXT_OID, count, values.0.len());
-                    // In pieces, so that no buffer grows to the size of a value.
+                    // Send the values in pieces, so that a large value does not make the buffer grow.
                     for piece in values.0.chunks(SEND_BYTES) {
                         buffer.put_slice(piece);
                         if buffer.len() >= SEND_BYTES {
@@ -221,7 +223,7 @@ impl Writer {
 
 /// Writes a field's length, and the header of a one-dimensional array whose elements take `bytes` in total.
 fn start_array(buffer: &mut Vec<u8>, element_type: u32, count: usize, bytes: usize) {
-    // The dimensions, the flags, the type, the count and the first subscript.
+    // After the length come the number of dimensions, the flags, the element type, the count and the first subscript.
     for number in [20 + bytes as u32, 1, 0, element_type, count as u32, 1] {
         buffer.put_u32(number);
     }

@@ -19,15 +19,15 @@ use crate::identifiers::{literal, quoted};
 use crate::progress::Progress;
 use crate::roles;
 
-/// The comment on the login of a finished copy.
+/// The comment that is put on the temporary login role once the copy is finished.
 const FINISHED: &str = "reeve: its copy is complete";
 const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles \
     WHERE rolname = $1 AND oid IN {our_roles} AND rolname IN (SELECT datname FROM pg_database)";
 
-/// Finishes the copy, and returns warnings. Fails if the copy is not complete. It is safe to repeat until the copy
-/// replaces the tenant's database. After that, call [`login::remove`].
+/// Prepares the copy to become the tenant's database, and returns warnings. Fails if the copy is not complete. The
+/// call is safe to repeat until the copy replaces the tenant's database. After that, call [`login::remove`].
 ///
-/// Without `edits`, materialized views are computed again.
+/// If `edits` is `None`, materialized views are recomputed instead of filled with the source's rows.
 pub async fn prepare(
     side: &SideDatabase<'_>,
     edits: Option<&CatalogEdits>,

@@ -1,4 +1,4 @@
-//! Gives a copy's materialized views the rows that were staged for them.
+//! Fills a copy's materialized views with the source's rows, which were copied to staging tables earlier.
 
 use sqlx::PgConnection;
 
@@ -24,13 +24,13 @@ const STAGED: &str = "WITH RECURSIVE staged AS (
     SELECT view::bigint, view::regclass::text FROM reads GROUP BY view ORDER BY count(*), 1";
 
 /// The views that an interrupted attempt left pointing at a staging table. They are found by the `query_OID` tables
-/// that hold their original queries. Only a superuser's tables count, so a tenant cannot forge one.
+/// that hold their original queries. Only tables that a superuser owns count, so a tenant cannot forge such a table.
 const INTERRUPTED: &str = "SELECT substr(relname, 7)::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
     JOIN pg_roles r ON r.oid = relowner AND r.oid = nspowner \
     WHERE nspname = current_database() AND relname ~ '^query_[0-9]+$' AND relkind = 'r' AND rolsuper";
 
-/// Fills the views, in a `session` of the move's temporary login. With `edits`, they get the staged rows. Without, they
-/// are refreshed, and a warning is returned for each view whose rows differ from the source's.
+/// Fills the views, in a `session` of the move's temporary login. If `edits` is given, the views get the staged rows.
+/// Otherwise they are refreshed, and a warning is returned for each view whose rows differ from the source's.
 pub(super) async fn fill(
     side: &SideDatabase<'_>,
     edits: Option<&CatalogEdits>,
@@ -42,7 +42,8 @@ pub(super) async fn fill(
     if views.is_empty() {
         return Ok(Vec::new());
     }
-    // A view is refreshed as its owner, whose policies apply.
+    // PostgreSQL refreshes a view as its owner. Row security policies may apply to the owner, and would raise an
+    // error if `row_security` were off.
     run(session, "SET row_security = on".to_owned()).await?;
     let path = SearchPath::of_database(session).await?;
     let Some(edits) = edits else {
@@ -64,8 +65,8 @@ pub(super) async fn fill(
     let interrupted: Vec<i64> = sqlx::query_scalar(INTERRUPTED).fetch_all(&mut *session).await?;
     let mut statements = unstage(&interrupted);
     statements.push(format!("CREATE SCHEMA {schema}"));
-    // Grant the staging tables to the tenant's group role. That covers both possible owners of a view: the group role,
-    // and the owner role, which is its member.
+    // Give the tenant's group role access to the staging tables. A view belongs either to the group role or to the
+    // tenant's owner role, which is a member of the group role, so this covers both.
     let group = Ident::of(side.tenant).quoted();
     let mut copies = Vec::new();
     for (oid, name) in &views {
@@ -95,8 +96,8 @@ async fn refresh(
     if attempt(session, script.clone()).await?.is_none() {
         return Ok(());
     }
-    // Since PostgreSQL 17 a refresh ignores the session's path. Setting the path on every function is slow, so it is
-    // done only when needed.
+    // The refresh may have failed because PostgreSQL 17 and later ignore the session's `search_path` during a
+    // refresh. Retry with the path set on every function. That is slow, so the first attempt skips it.
     run(session, "BEGIN".to_owned()).await?;
     let undo = path.lend_to_functions(session).await?;
     match attempt(session, format!("{script}; {}; COMMIT", undo.join("; "))).await? {

@@ -9,18 +9,18 @@ use crate::error::Error;
 use crate::online::apply::Applier;
 use crate::online::compare::{DIFFERS, execute};
 
-/// Large objects per transaction. Removing one or changing its owner takes a lock until the transaction ends, and
-/// PostgreSQL's lock table is small.
+/// The maximum number of large objects per transaction. Removing an object or changing its owner holds a lock until
+/// the transaction ends, and PostgreSQL's lock table is small.
 const BATCH: usize = 500;
 const PIECE_BYTES: i32 = 1 << 20;
 
 const ALL: &str = "SELECT oid::bigint FROM pg_largeobject_metadata";
-/// A version for each large object, from the `xmin` of its pages. Every write changes it, and it is quicker to get than
-/// a hash of the contents.
+/// Computes a version for each large object from the `xmin` of its pages. Every write changes the version, which is
+/// quicker to compute than a hash of the contents.
 const VERSIONS: &str = "SELECT m.oid::bigint, hashtextextended(concat(m.xmin, ' ', ( \
         SELECT sum(hashtextextended(concat(pageno, ' ', p.xmin), 0)) FROM pg_largeobject p WHERE loid = m.oid)), 0) \
     FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::bigint[]::oid[])";
-/// A hash of the contents, which is the same on every server. It reads a megabyte at a time.
+/// Hashes each large object's contents, a megabyte at a time. Unlike a version, the hash is the same on every server.
 const HASHES: &str = "SELECT m.oid::bigint, (WITH RECURSIVE piece (next, is_full, sum) AS ( \
             SELECT 0::bigint, true, ''::bytea \
             UNION ALL SELECT next + 1048576, length(data) = 1048576, sha256(sum || data) \
@@ -42,7 +42,8 @@ pub(super) struct LargeObjects {
     of_target: BTreeMap<i64, Option<i64>>,
     /// The query for versions: [`VERSIONS`], or [`HASHES`] if the session may not read `pg_largeobject`.
     versions: &'static str,
-    /// The role of all of the tenant's logins, quoted. `None`: the tenant may not have large objects on the target.
+    /// The quoted name of the group role that all of the tenant's logins belong to. `None` if the target does not
+    /// allow the tenant to have large objects.
     owner: Option<String>,
     accepts_differences: bool,
     left_out: usize,
@@ -72,7 +73,7 @@ impl LargeObjects {
     }
 
     pub(super) async fn copy(&mut self, sides: &mut Sides, applier: &mut Applier) -> Result<(), Error> {
-        // In one snapshot, so that each version belongs to the contents that are read.
+        // Read everything in one snapshot, so that each version matches the contents that are copied.
         execute(&mut sides.source, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
         let mut ids: Vec<i64> = sqlx::query_scalar(ALL).fetch_all(&mut sides.source).await?;
         ids.sort_unstable();
@@ -99,8 +100,7 @@ impl LargeObjects {
             }
             None if ids.is_empty() || self.accepts_differences => self.left_out = ids.len(),
             None => {
-                let why =
-                    "the tenant's channel does not allow them; push it with --large-objects, and start again";
+                let why = "the tenant's channel does not allow them; push the channel with --large-objects, and start again";
                 return Err(Error::permanent(DIFFERS, why));
             }
         }

@@ -1,9 +1,9 @@
-//! Copies what logical decoding does not carry: sequences, unlogged tables, extensions' configuration tables,
-//! materialized views and large objects.
+//! Copies the remainder, which is the data that logical decoding omits: sequences, unlogged tables, extensions'
+//! configuration tables, materialized views and large objects.
 //!
 //! [`Remainder::copy`] runs before each attempt at the switch, and again while the clients are paused. It writes only
-//! what differs, and verifies it by reading it back. Each part is committed separately, so an interrupted run can be
-//! repeated.
+//! the data that differs, and reads that data back to verify it. Each part is committed separately, so an interrupted
+//! run can be repeated.
 
 mod large_objects;
 mod rows;
@@ -41,7 +41,8 @@ struct Sides {
 }
 
 impl Remainder {
-    /// Skips the relations that the target lacks. The comparison has reported them, and the differences were accepted.
+    /// Opens the sessions, and lists the relations to copy. A relation that the target lacks is an error, unless
+    /// `accepts_differences` is set. In that case it is skipped, and the comparison has already reported it.
     pub(super) async fn open(
         source: &Source,
         target: &PgConnectOptions,
@@ -68,7 +69,7 @@ impl Remainder {
         if let Some(table) = missing.first().filter(|_| !accepts_differences) {
             return Err(Error::permanent(DIFFERS, format!("the copy lacks {table}")));
         }
-        // Oldest first, because a view that is refreshed on the target may select from an older one.
+        // Copy the oldest views first, because a view that is refreshed on the target may select from an older view.
         tables.views.sort_by_key(|view| view.oid);
         let unchecked =
             BTreeSet::from_iter(missing.iter().map(|table| format!("{table}, which the copy lacks")));
@@ -87,7 +88,7 @@ impl Remainder {
         Ok(query.fetch_one(&mut self.sides.source).await?)
     }
 
-    /// Makes the target the same as the source. The applier must have stored all that it was given.
+    /// Copies the parts of the remainder that differ from the source. The applier must have no uncommitted changes.
     pub(super) async fn copy(&mut self, applier: &mut Applier) -> Result<(), Error> {
         let sides = &mut self.sides;
         for table in self.tables.unlogged.iter().chain(&self.tables.extension_tables) {
@@ -137,5 +138,5 @@ impl Remainder {
 
 /// The error for data that still differs after it was written.
 fn differs() -> Error {
-    Error::permanent(DIFFERS, "the target does not return what was written to it")
+    Error::permanent(DIFFERS, "the data read back from the target differs from the data written")
 }

@@ -18,8 +18,8 @@ const VIEW_VERSIONS: &str = "SELECT concat(c.xmin, ' ', c.relfilenode) \
     FROM unnest($1::bigint[]) WITH ORDINALITY AS view (id, place) LEFT JOIN pg_class c ON c.oid = id::oid ORDER BY place";
 const IS_POPULATED: &str = "SELECT relispopulated FROM pg_class WHERE oid = $1::text::regclass";
 
-/// Copies an unlogged or configuration table if it differs. PostgreSQL has no reliable sign that such a table has
-/// changed, so it is hashed on both sides each time.
+/// Copies an unlogged or configuration table if it differs. PostgreSQL offers no reliable way to detect that such a
+/// table has changed, so the table is hashed on both sides each time.
 pub(super) async fn copy_table(sides: &mut Sides, applier: &mut Applier, table: &Table) -> Result<(), Error> {
     let (name, condition) = (table.quoted(), &table.condition);
     let read = match condition.is_empty() {
@@ -50,7 +50,7 @@ pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<
 /// Copies a materialized view's rows to a staging table, unless the target's view already has them.
 ///
 /// If reading the source's view could run the tenant's code as the dump role, the target's view is refreshed instead.
-/// Returns false if that refresh computed rows, which are then unverified.
+/// The function returns false if that refresh populated the view, because its rows were not compared with the source.
 pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &Table) -> Result<bool, Error> {
     let (name, read) = (view.quoted(), select(view, &view.quoted()));
     let relation =

@@ -1,4 +1,4 @@
-//! Copies the values of sequences, in a few round trips however many there are.
+//! Copies the values of sequences in batches, with only a few round trips per batch.
 
 use sqlx::{PgConnection, Row};
 
@@ -8,7 +8,8 @@ use crate::identifiers::ours;
 use crate::online::apply::Applier;
 use crate::online::tables::Table;
 
-/// Sequences per transaction. Each takes a lock until the transaction ends, and PostgreSQL's lock table is small.
+/// The maximum number of sequences per transaction. Each sequence stays locked until the transaction ends, and
+/// PostgreSQL's lock table is small.
 const BATCH: usize = 1_000;
 const SET: &str = "SELECT count(setval(name::regclass, value, is_called)) \
     FROM unnest($1::text[], $2::bigint[], $3::boolean[]) AS wanted (name, value, is_called)";
@@ -37,8 +38,8 @@ pub(super) async fn copy(sides: &mut Sides, applier: &mut Applier, sequences: &[
     Ok(())
 }
 
-/// Reads each sequence directly. `pg_sequences` would show NULL for one that was never called, or was set with
-/// `setval(…, false)`.
+/// Reads each sequence directly. `pg_sequences` would show NULL for a sequence that was never used, or that was set
+/// with `setval(…, false)`.
 async fn read(session: &mut PgConnection, names: &[String]) -> Result<Vec<(i64, bool)>, Error> {
     let mut script = String::new();
     for name in names {

@@ -11,6 +11,10 @@ Every command and option of `reeve`, generated from its help texts. [The command
 
 /// Converts a help text to one line of Markdown. Escapes `<` and `*`, except inside code spans.
 fn markdown(text: &str) -> String {
+    let text = match text.split_once("\n\n") {
+        Some((summary, details)) => format!("{}. {details}", summary.trim_end_matches('.')),
+        None => text.to_owned(),
+    };
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let escape = |(index, part): (usize, &str)| match index % 2 {
         0 => part.replace('<', "\\<").replace('*', "\\*"),

@@ -60,6 +60,9 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
             .collect(),
         checks: from.checks.iter().map(check).collect(),
         per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
+        unknown_databases: Vec::new(),
+        archive_listed: false,
+        registry_restored: state.was_restored(),
         stuck_operation_id: stuck.map(|o| o.id.to_string()).unwrap_or_default(),
     }
 }

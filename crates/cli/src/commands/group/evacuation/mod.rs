@@ -3,6 +3,7 @@
 
 pub(crate) mod drain;
 pub(crate) mod recover;
+pub(crate) mod unknown;
 pub(crate) mod upgrade;
 
 use std::collections::BTreeMap;
@@ -203,7 +204,7 @@ impl RunningMoves {
 /// copy and its source.
 fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
-        (State::Refused, _) | (_, "") => tenant.error.clone(),
+        (State::Refused | State::Deleted, _) | (_, "") => tenant.error.clone(),
         (_, reason) => format!("{reason}: {}", tenant.error),
     }
 }
@@ -220,7 +221,7 @@ fn verdict(evacuation: &Evacuation, what: &str) -> Result<(), Failure> {
         }
         State::Undone | State::Skipped => Some(Exit::RolledBack),
         State::Stuck => Some(Exit::NeedsPerson),
-        State::Unspecified | State::Waiting | State::Running | State::Done => None,
+        State::Unspecified | State::Waiting | State::Running | State::Done | State::Deleted => None,
     };
     let failed: Vec<Exit> = evacuation.tenants.iter().filter_map(exit).collect();
     let Some(exit) = failed.first() else {
@@ -243,6 +244,9 @@ struct View {
     /// Empty unless the evacuation is an upgrade.
     checks: Vec<CheckView>,
     tenants: Vec<TenantView>,
+    /// Set only for a recovery.
+    #[serde(flatten)]
+    unknown: Option<unknown::UnknownDatabases>,
 }
 
 #[derive(Serialize)]
@@ -320,6 +324,8 @@ impl View {
         View {
             kind: plain(from.kind().as_str_name(), "KIND_"),
             tenants: from.tenants.iter().map(tenant).collect(),
+            unknown: (from.kind() == v1::evacuation::Kind::Recover)
+                .then(|| unknown::UnknownDatabases::of(&from)),
             checks: from.checks.iter().map(check).collect(),
             create_time: time(from.create_time),
             end_time: time(from.end_time),
@@ -393,6 +399,9 @@ impl Show for View {
             Some((&one.tenant, started.or(one.plan.as_ref())?))
         });
         let tenants = with_plan_notes(tenants, plans);
+        if let Some(unknown) = &self.unknown {
+            return unknown.add_to(tenants);
+        }
         if self.checks.is_empty() {
             return tenants;
         }

@@ -13,6 +13,7 @@ use crate::args::dry_run::DryRunArgs;
 use crate::args::timestamp::{TimeArg, Timestamp};
 use crate::commands::cdc::effects::Change;
 use crate::commands::group::evacuation;
+use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
 use crate::failure::{Exit, Failure, refused};
 use crate::output::{Page, Show, col, lines, rough, table, time, to_the_second, wide, wrap};
 use crate::session::Session;
@@ -62,12 +63,16 @@ struct Report {
     /// that report.
     last_seen: String,
     tenants: Vec<Outcome>,
+    #[serde(flatten)]
+    unknown: UnknownDatabases,
 }
 
 #[derive(Serialize)]
 struct Outcome {
     tenant: String,
     recovered: bool,
+    /// The tenant was deleted or erased after the registry's backup, and was therefore not recovered.
+    deleted: bool,
     /// "server", "archive" or "backup".
     method: String,
     operation: String,
@@ -149,10 +154,14 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         to: args.to.clone(),
         last_seen: time(last_seen.map(Into::into)),
         tenants: outcomes.collect(),
+        unknown: UnknownDatabases::of(&recovery),
     };
     report.tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     let streams = Change::of_evacuation(&recovery).clauses(session, args.trial).await;
     args.trial.print(session, format!("this would restore {plan}{streams}"), report)?;
+    if let Some(warning) = unknown::warning(&recovery).filter(|_| !args.trial.dry_run) {
+        session.say(&format!("warning: {warning}"));
+    }
     evacuation::verdict(&recovery, "were not recovered").map_err(|failure| {
         failure.fix(
             "fix the cause and run the command again, perhaps with --logical or --from-backups; or abandon a \
@@ -198,6 +207,7 @@ fn outcome(tenant: &v1::EvacuatedTenant, lost_at: SystemTime) -> Outcome {
     Outcome {
         tenant: tenant.slug.clone(),
         recovered: tenant.state() == evacuated_tenant::State::Done,
+        deleted: tenant.state() == evacuated_tenant::State::Deleted,
         method: evacuation::method_of(tenant),
         operation: tenant.operation_id.clone(),
         data_time: time(tenant.data_time),
@@ -236,6 +246,7 @@ impl Show for Report {
         let page = table(head, self.tenants.iter().map(row)).or(&format!("{} has no tenants", self.group));
         let page =
             evacuation::with_warnings(page, self.tenants.iter().map(|one| (&one.tenant, &one.warnings)));
+        let page = self.unknown.add_to(page);
         match self.last_seen.as_str() {
             _ if self.tenants.is_empty() => page,
             "" => page.over(format!(

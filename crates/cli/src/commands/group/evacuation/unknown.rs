@@ -1,0 +1,75 @@
+//! Shows the databases that a recovery found in the WAL archive, and that the registry does not know.
+
+use reeve_client::v1::{self, Evacuation};
+use serde::Serialize;
+
+use crate::output::{Page, col, table, wrap};
+
+/// The part of a recovery's report about unknown databases. Include it in a report with `#[serde(flatten)]`.
+#[derive(Serialize)]
+pub(crate) struct UnknownDatabases {
+    /// If false, the archive may hold unknown databases that are not listed here.
+    archive_listed: bool,
+    unknown_databases: Vec<UnknownDatabase>,
+}
+
+#[derive(Serialize)]
+struct UnknownDatabase {
+    database: String,
+    /// The group that keeps the database. Empty if the database is only in the WAL archive.
+    kept_on: String,
+    next: String,
+}
+
+impl UnknownDatabases {
+    pub(crate) fn of(recovery: &Evacuation) -> UnknownDatabases {
+        let one = |database: &v1::UnknownDatabase| UnknownDatabase {
+            database: database.name.clone(),
+            kept_on: database.group.clone(),
+            next: match database.slug.as_str() {
+                "" => format!("reeve tenant reclaim {} SLUG", database.name),
+                slug => format!("compare it with tenant {slug}, which may have older data on another group"),
+            },
+        };
+        UnknownDatabases {
+            archive_listed: recovery.archive_listed,
+            unknown_databases: recovery.unknown_databases.iter().map(one).collect(),
+        }
+    }
+
+    /// Adds a table of the databases below `page`, if there are any.
+    pub(crate) fn add_to(&self, page: Page) -> Page {
+        let row = |one: &UnknownDatabase| {
+            let place = if one.kept_on.is_empty() { "the WAL archive" } else { one.kept_on.as_str() };
+            vec![one.database.clone(), place.to_owned(), one.next.clone()]
+        };
+        let head = [col("UNKNOWN DATABASE"), col("KEPT IN"), wrap("NEXT")];
+        match self.unknown_databases.is_empty() {
+            true => page,
+            false => page.and(table(head, self.unknown_databases.iter().map(row))),
+        }
+    }
+}
+
+/// The warning for an ended recovery that found unknown databases, or that did not look for them.
+pub(crate) fn warning(recovery: &Evacuation) -> Option<String> {
+    let group = &recovery.group;
+    if !recovery.archive_listed {
+        return recovery.registry_restored.then(|| {
+            format!(
+                "not checked: whether the WAL archive of {group} holds tenants that are newer than the registry's \
+                 backup. `reeve backup restore-server STORE {group}` restores the server with all its databases, \
+                 and `reeve tenant reclaim DATABASE SLUG --group {group}` makes one of them a tenant again"
+            )
+        });
+    }
+    let count = match recovery.unknown_databases.len() {
+        0 => return None,
+        1 => "1 database".to_owned(),
+        count => format!("{count} databases"),
+    };
+    Some(format!(
+        "{group} had {count} that the registry does not know. No client can use such a database until \
+         `reeve tenant reclaim DATABASE SLUG` makes it a tenant again"
+    ))
+}

@@ -18,11 +18,11 @@ pub struct Confirmation<'a> {
     pub warning: String,
 }
 
-/// The value of `--confirm`, or else the name that the user types. A dry run on a terminal does not prompt.
+/// The value of `--confirm`, or else the name that the user types. A dry run needs no confirmation.
 pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<String, Failure> {
     match given {
         Some(given) => Ok(given),
-        None if trial.dry_run && io::stdin().is_terminal() => Ok(stake.expected.to_owned()),
+        None if trial.dry_run => Ok(stake.expected.to_owned()),
         None => typed(stake),
     }
 }

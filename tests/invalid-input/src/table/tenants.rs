@@ -193,7 +193,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("request_id", REQUEST_ID),
                     ("tenant", NEVER),
                     ("etag", ETAG),
-                    CONFIRM,
+                    // The sample is a dry run, which may leave the confirmation empty.
+                    ("confirm", FieldKind::Word(str::is_empty, Reason::ConfirmationMissing)),
                     ("skip_backup", ANY),
                     ("skip_drill", ANY),
                     ("give_up", ANY),

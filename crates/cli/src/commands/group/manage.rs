@@ -308,7 +308,7 @@ impl Standby {
 
 /// Asks for a confirmation, and checks the answer in the CLI. A dry run needs no confirmation.
 pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<(), Failure> {
-    if given.is_none() && trial.dry_run || confirmed(given, stake, trial)? == stake.expected {
+    if confirmed(given, stake, trial)? == stake.expected {
         return Ok(());
     }
     let why = format!("--confirm must repeat {}", stake.expected);

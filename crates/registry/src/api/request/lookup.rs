@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use reeve_convert::BadField;
+use reeve_domain::backup::deleted;
 use reeve_domain::machine::request::Key;
 use reeve_domain::values::{Claim, Slug};
 use reeve_domain::{Answer, OperationId, State, Tenant, TenantId};
@@ -54,6 +55,15 @@ pub(crate) async fn permit_for(
     };
     let permit = grant.permit(&state, Some(&id))?;
     Ok((id, permit))
+}
+
+/// The `confirm` field for a command that must repeat the tenant's slug. A dry run may leave the field empty, and the
+/// slug is then filled in.
+pub(crate) fn confirmation(state: &State, tenant: &TenantId, given: String, is_dry_run: bool) -> String {
+    match deleted::slug_of(state, tenant) {
+        Ok(slug) if is_dry_run && given.is_empty() => slug.to_string(),
+        _ => given,
+    }
 }
 
 /// If an earlier attempt of this request started an operation, returns that operation's tenant.

@@ -135,9 +135,9 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
 }
 
 /// Checks that the request's `confirm` field repeats the target of the action. This is required for actions that are
-/// irreversible or affect many tenants.
-pub(crate) fn confirmed(given: &str, wanted: &str, what: &str) -> Result<(), Status> {
-    match given == wanted {
+/// irreversible or affect many tenants. A dry run may leave the field empty.
+pub(crate) fn confirmed(given: &str, wanted: &str, what: &str, is_dry_run: bool) -> Result<(), Status> {
+    match given == wanted || (is_dry_run && given.is_empty()) {
         true => Ok(()),
         false => {
             let message = format!("confirm must repeat {wanted}, {what}");

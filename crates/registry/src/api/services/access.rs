@@ -155,7 +155,7 @@ impl AccessService for AccessHandler {
             return Err(BadField::new("principal_id", why).into());
         }
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        parse::confirmed(&wire.confirm, &wire.principal_id, "the principal")?;
+        parse::confirmed(&wire.confirm, &wire.principal_id, "the principal", wire.validate_only)?;
         let command = Command::RevokePrincipal { principal: wire.principal_id };
         let intent = Intent::new(command).once(key).because(reason);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;

@@ -110,7 +110,7 @@ impl GroupService for GroupHandler {
         let group = parse::name("group", &wire.group)?;
         let reason = parse::reason(wire.reason)?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), None)?;
-        parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
+        parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
         let intent = Intent::new(Command::FenceGroup { group }).once(key).because(reason);
         let answered = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::FenceGroupResponse { group: self.changed(&answered).await? }))

@@ -48,7 +48,12 @@ impl MaintenanceService for MaintenanceHandler {
         let state = self.ctx.read(&call, ReadConsistency::Linearizable).await?.state;
         let tenants = select(&state, &call, &wire, &filters)?;
         if job.full {
-            parse::confirmed(&wire.confirm, CONFIRMATION, "because this run blocks the application")?;
+            parse::confirmed(
+                &wire.confirm,
+                CONFIRMATION,
+                "because this run blocks the application",
+                wire.validate_only,
+            )?;
         }
         let order = Start {
             id: MaintenanceId::from_random(rand::random()),

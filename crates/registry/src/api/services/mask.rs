@@ -112,10 +112,11 @@ impl MaskService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let lifetime_ms = convert::mask::lifetime_from_wire(wire.expire_after.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let command = Command::SetCopyExpiry(SetExpiry {
             tenant: tenant.clone(),
             lifetime_ms,
-            confirm: wire.confirm,
+            confirm,
             go_live: wire.go_live,
         });
         let outcome =

@@ -151,7 +151,7 @@ pub(crate) async fn manage(
     if let Some(manage_replication_request::Action::Failover(failover)) = &wire.action
         && failover.accept_data_loss
     {
-        parse::confirmed(&failover.confirm, name.as_str(), "the group")?;
+        parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
     check_version(ctx, call, "ManageReplication").await?;
     if !ctx.node.consensus.is_leader() {

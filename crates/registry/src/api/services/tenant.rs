@@ -227,11 +227,12 @@ impl TenantService for TenantHandler {
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let order = Delete {
             tenant,
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
-            confirm: wire.confirm,
+            confirm,
             // Older cluster versions have no final backup or no drill. If the step does not exist, ignore the flag
             // that skips it.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,

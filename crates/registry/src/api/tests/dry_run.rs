@@ -123,6 +123,15 @@ async fn a_dry_run_of_each_sample_changes_nothing_and_predicts_the_real_call() {
         };
         let before = log_position_and_hash(&world);
         let dry_run = send(true).await;
+        if sample.has_field_by_name("confirm") {
+            let mut request = sample.clone();
+            request.set_field_by_name("validate_only", Value::Bool(true));
+            request.set_field_by_name("confirm", Value::String(String::new()));
+            let unconfirmed = bypass::send(&admin, rpc, request).await;
+            if unconfirmed.as_ref().map_err(reason) != dry_run.as_ref().map_err(reason) {
+                problems.push(format!("{}: the dry run needs a confirmation: {unconfirmed:?}", name(rpc)));
+            }
+        }
         if log_position_and_hash(&world) != before {
             problems.push(format!("{}: the dry run changed the registry: {dry_run:?}", name(rpc)));
         }
@@ -472,6 +481,7 @@ async fn a_dry_run_is_refused_like_the_real_call() {
     let delete = v1::DeleteTenantRequest {
         request_id: id(),
         tenant: "cho-ray".into(),
+        confirm: "hue".into(),
         validate_only: true,
         ..Default::default()
     };

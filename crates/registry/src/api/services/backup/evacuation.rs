@@ -58,7 +58,7 @@ pub(super) async fn recover(
     check_names(&wire.tenants)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::decide(&state, &call.caller, call.action(), None)?;
-    parse::confirmed(&wire.confirm, group.as_str(), "the group")?;
+    parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
     let tenants = find_tenants(&state, &wire.tenants)?;
     let command = Command::Evacuate(Start {
         accept_differences: wire.accept_differences,

@@ -233,11 +233,12 @@ impl BackupService for BackupHandler {
         let backup = BackupId::parse(&wire.backup).map_err(|_| BadField::new("backup", why))?;
         let tenant = self.known_tenant(&call, &wire.tenant).await?;
         let permit = policy::decide(&self.ctx.state(), &call.caller, call.action(), Some(&tenant))?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let command = Command::Remove(remove::Start {
             tenant,
             operation: new_operation(),
             backup,
-            confirm: wire.confirm,
+            confirm,
             force: wire.force,
         });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
@@ -253,11 +254,12 @@ impl BackupService for BackupHandler {
         let point = convert::backup::point_from_wire(wire.source.as_ref())?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let command = Command::Restore(restore::Replace {
             tenant,
             operation: new_operation(),
             point,
-            confirm: wire.confirm,
+            confirm,
             turn: scheduling,
             accept_differences: wire.accept_differences,
         });
@@ -273,10 +275,11 @@ impl BackupService for BackupHandler {
         let key = self.ctx.key(&call, &wire)?;
         let scheduling = convert::scheduling_from_wire(wire.turn.as_ref())?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let command = Command::UndoRestore(restore::Undo {
             tenant,
             operation: new_operation(),
-            confirm: wire.confirm,
+            confirm,
             turn: scheduling,
         });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
@@ -290,8 +293,8 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command =
-            Command::Discard(expire::Discard { tenant, operation: new_operation(), confirm: wire.confirm });
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
+        let command = Command::Discard(expire::Discard { tenant, operation: new_operation(), confirm });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::DiscardReplacedResponse { operation }))
     }
@@ -393,10 +396,11 @@ impl BackupService for BackupHandler {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
+        let confirm = lookup::confirmation(&self.ctx.state(), &tenant, wire.confirm, wire.validate_only);
         let command = Command::MoveBack(move_back::Start {
             tenant,
             operation: new_operation(),
-            confirm: wire.confirm,
+            confirm,
             compare_only: wire.compare_only,
             accept_differences: wire.accept_differences,
         });

@@ -119,7 +119,7 @@ impl ClusterService for ClusterHandler {
         let (state, consensus) = (self.ctx.state(), &self.ctx.node.consensus);
         let permit = policy::for_node_removal(&state, &call.caller, node)?;
         let whole = format!("{}/{node}", state.cluster.name);
-        parse::confirmed(&wire.confirm, &whole, "the cluster and the node")?;
+        parse::confirmed(&wire.confirm, &whole, "the cluster and the node", wire.validate_only)?;
         // Only the leader knows which nodes respond and have free space.
         if !consensus.is_leader() {
             let removed = self.ctx.at_leader(&call, &wire, |_| false).await?;

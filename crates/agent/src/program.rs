@@ -51,7 +51,7 @@ enum AgentCommand {
         #[arg(long, value_name = "FILE")]
         token_file: PathBuf,
     },
-    /// Connect to the external server, check the account, and print what will and will not work. Changes nothing.
+    /// Check PostgreSQL and pgBackRest, or the external server and its account. Changes nothing.
     Check,
     /// Open psql as superuser, for an emergency. Works without the registry and the agent.
     ///
@@ -122,11 +122,6 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     let is_external = layered.config.external().is_some();
-    if matches!(cli.verb, Some(AgentCommand::Check)) && !is_external {
-        anyhow::bail!(
-            "this agent runs its own PostgreSQL, and `check` is for an external server; use `config check`"
-        );
-    }
     if let Some(AgentCommand::StopPostgres) = cli.verb {
         if is_external {
             println!("PostgreSQL is run by the provider; it was not stopped");
@@ -151,6 +146,12 @@ fn start() -> anyhow::Result<()> {
     let ended = match cli.verb {
         Some(AgentCommand::Join { token_file }) => {
             runtime.block_on(agent::join(&layered.config, &token_file))
+        }
+        Some(AgentCommand::Check) if !is_external => {
+            let postgres = &layered.config.postgres;
+            let checking =
+                reeve_host::installation::check_programs(postgres.bin_dir.as_deref(), &postgres.data_dir);
+            runtime.block_on(checking).map(|found| println!("{found}")).map_err(anyhow::Error::from)
         }
         Some(AgentCommand::Check) => runtime
             .block_on(account::report::check(&layered.config))

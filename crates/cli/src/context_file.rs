@@ -62,11 +62,18 @@ impl Contexts {
 
 /// The file's path: `$REEVE_CONFIG`, or a default in the home folder.
 pub fn path() -> Result<PathBuf> {
-    let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    if let Some(path) = set("REEVE_CONFIG") {
+    path_in(variable("HOME"))
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// The file's path for a user with this home folder.
+pub(crate) fn path_in(home: Option<PathBuf>) -> Result<PathBuf> {
+    if let Some(path) = variable("REEVE_CONFIG") {
         return Ok(path);
     }
-    let home = set("HOME");
     let home =
         home.context("neither REEVE_CONFIG nor HOME is set; pass --nodes, --ca, --cert and --key instead")?;
     Ok(home.join(".config/reeve/config.toml"))
@@ -89,7 +96,7 @@ pub fn write(name: &str, nodes: &[String], ca: &Path, cert: &Path, key: &Path) -
     add(&path()?, name, Context::new(nodes, ca, cert, key)?)
 }
 
-fn add(path: &Path, name: &str, context: Context) -> Result<()> {
+pub(crate) fn add(path: &Path, name: &str, context: Context) -> Result<()> {
     let mut contexts = Contexts::load(path)?;
     contexts.contexts.insert(name.to_owned(), context);
     contexts.current = Some(name.to_owned());

@@ -35,6 +35,9 @@ pub fn sql_context(context: &str) -> String {
 
 pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, Failure> {
     let sql = sql_session(session);
+    if let Some(sql) = &sql {
+        super::sql_identity::replace_if_expired(session, &sql.meant()?).await?;
+    }
     let login = fetch_as(session, sql.as_ref(), target).await?;
     // Certificates are normally renewed after a command, but psql will replace this process. So renew both identities
     // now, except for one that has already expired.

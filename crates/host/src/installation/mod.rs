@@ -21,6 +21,7 @@ use reeve_database::marks::SUPERUSER;
 use reeve_database::server::connector::{Connector, Programs, Transport};
 use tokio::process::Command;
 
+pub use self::binaries::check_programs;
 use self::os_user::OsUser;
 use self::settings::HostSettings;
 

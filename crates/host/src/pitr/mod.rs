@@ -23,6 +23,7 @@ mod store_check;
 mod wal;
 mod writer;
 
+pub(crate) use self::config::check_version as check_pgbackrest_version;
 pub use self::pgbackrest::check_program as check_pgbackrest;
 pub(crate) use self::wal::stop_archiving;
 

@@ -1,4 +1,4 @@
-//! The flags of `reeve host invite agent --external`, and the agent settings that are built from those flags.
+//! The flags that describe an external server, and the agent settings that are built from those flags.
 
 use std::path::{Path, PathBuf};
 
@@ -76,6 +76,7 @@ pub struct ExternalArgs {
 }
 
 /// The details of an external server that go into an invitation. They do not include the password.
+#[derive(Clone)]
 pub struct ExternalServer {
     /// The table `[external]`, without `ca_file`.
     pub settings: Table,
@@ -86,17 +87,19 @@ pub struct ExternalServer {
 
 impl ExternalArgs {
     /// Builds the external server's details from the flags. Returns `None` for an agent with its own PostgreSQL.
-    pub fn server(&self) -> Result<Option<ExternalServer>, Failure> {
+    ///
+    /// `flag` is the name that the command gives to the flag with the URL.
+    pub fn server(&self, flag: &str) -> Result<Option<ExternalServer>, Failure> {
         let vault = self.vault()?;
         let Some(url) = &self.external else {
             return Ok(None);
         };
-        let url = parse("--external", url)?;
+        let url = parse(flag, url)?;
         let mut settings = Table::new();
         let mut set = |key: &str, value: Value| settings.insert(key.to_owned(), value);
         set("host", url.host.as_str().into());
         set("port", i64::from(url.port.unwrap_or(5432)).into());
-        set("user", self.user(&url)?.into());
+        set("user", self.user(flag, &url)?.into());
         let (source, value) = self.password_source(vault)?;
         set(source, value);
         if let Some(reader) = &self.reader {
@@ -112,13 +115,13 @@ impl ExternalArgs {
         Ok(Some(ExternalServer { settings, ca_pem: self.ca_pem(&url)?, unused: url.unused }))
     }
 
-    fn user<'a>(&'a self, url: &'a ServerUrl) -> Result<&'a str, Failure> {
+    fn user<'a>(&'a self, flag: &str, url: &'a ServerUrl) -> Result<&'a str, Failure> {
         match (&url.user, &self.account) {
             (Some(named), Some(account)) if named != account => {
                 Err(unusable("--account", "the URL names another account").fix("keep one of the two"))
             }
             (Some(user), _) | (_, Some(user)) => Ok(user),
-            (None, None) => Err(unusable("--external", "it names no account")
+            (None, None) => Err(unusable(flag, "it names no account")
                 .fix("write postgres://USER@HOST:PORT, or add --account USER")),
         }
     }

@@ -34,7 +34,7 @@ const POLL: Duration = Duration::from_millis(250);
 pub enum Invite {
     /// Invite a registry node. The invitation contains the cluster's root key
     #[command(
-        after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  reeve host invite node 10.0.0.12 --dir hospital --http 10.0.0.12:7403 --out n2.invitation"
+        after_help = "Examples:\n  reeve host invite node n2.example | ssh n2.example sudo reeve host join\n  reeve host invite node 10.0.0.12 --dir hospital --http 10.0.0.12:7403 --out n2.invitation"
     )]
     Node(NodeArgs),
     /// Invite an agent
@@ -49,8 +49,10 @@ pub enum Invite {
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The folder that `reeve cluster init` wrote, or any folder with the cluster's root.key
+    ///
+    /// The default is the folder in which `reeve setup` or `reeve cluster init` saved your identity.
     #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    dir: Option<PathBuf>,
     /// The node's port for clients and agents
     ///
     /// The first node keeps the port that was given to `cluster init`.
@@ -158,14 +160,19 @@ fn not_written(file: &Path, error: &io::Error) -> Failure {
 
 async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure> {
     let common = &args.common;
-    let root_key = read(&args.dir.join("root.key")).map_err(|error| {
+    let dir = match &args.dir {
+        Some(dir) => dir.clone(),
+        // The certificate is FOLDER/admin/admin.crt.
+        None => session.meant()?.cert.ancestors().nth(2).map(Path::to_owned).unwrap_or_default(),
+    };
+    let root_key = read(&dir.join("root.key")).map_err(|error| {
         Failure::usage("the root key was not found", format!("{error:#}"))
-            .fix("name the folder that `reeve cluster init` wrote with --dir")
+            .fix("name a folder that holds the cluster's root.key with --dir")
     });
-    let bootstrap = args.dir.join("n1/data/bootstrap.json");
+    let bootstrap = dir.join("n1/data/bootstrap.json");
     let is_pending = bootstrap.exists();
     if is_pending && !is_running(session).await? {
-        return first_node(args, root_key?, session);
+        return first_node(&args.common, &dir, root_key?, session);
     }
     let root_key = match crate::commands::key::needs_first_file(session).await {
         Ok(true) => root_key?,
@@ -177,7 +184,7 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     if is_pending {
         let pending: serde_json::Value = serde_json::from_str(&read(&bootstrap)?).unwrap_or_default();
         if pending["cluster_id"] != cluster.cluster_id.as_str() {
-            let what = format!("{} is not the folder of cluster {}", args.dir.display(), cluster.cluster);
+            let what = format!("{} is not the folder of cluster {}", dir.display(), cluster.cluster);
             let failure = Failure::usage(what, "the context names another cluster");
             return Err(
                 failure.fix("choose the right folder with --dir, or the right cluster with --context")
@@ -197,7 +204,7 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
         bound.unwrap_or_else(|| listen(None, advertised))
     });
     let order = v1::CreateJoinTokenRequest { role: v1::Role::Node.into(), ..Default::default() };
-    let token = token(order, common, session).await?;
+    let token = token(order, common.ttl, common.trial.dry_run, session).await?;
     for id in cluster.nodes.iter().filter(|node| node.api_address == api).map(|node| node.id) {
         session.say(&format!(
             "node {id} has this address; if its data is lost, run `reeve cluster remove-node {id}` after the host has joined"
@@ -220,8 +227,13 @@ async fn node(args: &NodeArgs, session: &Session) -> Result<Invitation, Failure>
     Ok(Invitation::new(settings, Role::Node { root_key, token }))
 }
 
-fn first_node(args: &NodeArgs, root_key: String, session: &Session) -> Result<Invitation, Failure> {
-    let (dir, common) = (args.dir.join("n1"), &args.common);
+fn first_node(
+    common: &CommonArgs,
+    dir: &Path,
+    root_key: String,
+    session: &Session,
+) -> Result<Invitation, Failure> {
+    let dir = dir.join("n1");
     let config = dir.join("registry.toml");
     let mut settings: Table =
         toml::from_str(&read(&config)?).with_context(|| config.display().to_string())?;
@@ -258,69 +270,121 @@ fn first_node(args: &NodeArgs, root_key: String, session: &Session) -> Result<In
 
 async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failure> {
     let common = &args.common;
-    let ip = common.host.parse::<IpAddr>().ok();
-    let label = common.host.split('.').next().filter(|_| ip.is_none());
-    let name = args.name.clone().or_else(|| name(label?).ok()).ok_or_else(|| {
+    let name = args.name.clone().or_else(|| name_from(&common.host)).ok_or_else(|| {
         let why = format!("no valid name can be derived from {}", common.host);
         Failure::usage("the agent needs a name", why).fix("add --name NAME")
     })?;
-    let group = args.group.clone().unwrap_or_else(|| name.clone());
-    let external = args.server.server()?;
-    let primary = match external {
-        Some(_) => existing(&group, session).await?.map(|found| found.primary),
-        None => primary(&group, &name, session).await?,
-    };
-    let nodes = api_addresses(&cluster(session).await?);
-    let order = v1::CreateJoinTokenRequest {
-        role: v1::Role::Agent.into(),
-        name: name.clone(),
+    let agent = NewAgent {
+        group: args.group.clone().unwrap_or_else(|| name.clone()),
+        name,
         region: args.region.clone(),
-        group: group.clone(),
-        external: external.is_some(),
-        ..Default::default()
+        host: common.host.clone(),
+        bind: common.bind,
+        port: args.port,
+        http: common.http.map_or("127.0.0.1:7413".to_owned(), |http| http.to_string()),
+        allow: args.allow.clone(),
+        external: args.server.server("--external")?,
     };
-    let token = token(order, common, session).await?;
-    let other = primary.as_ref().filter(|primary| **primary != name);
-    session.say(&match (other, &external) {
-        (Some(primary), None) => format!("{name} joins group {group} as a standby of {primary}"),
-        (None, None) => format!("{name} joins group {group} as its primary"),
-        (Some(acting), Some(_)) => format!("{name} joins the external group {group} as a spare for {acting}"),
-        (None, Some(_)) => format!("{name} joins the external group {group} as its acting agent"),
-    });
-    let is_primary = primary.as_ref() == Some(&name);
-    let (host, port) = (common.host.clone(), i64::from(args.port));
-    let listen = common.bind.or(ip).map_or("*".to_owned(), |ip| ip.to_string());
-    let allowed: Vec<String> = args.allow.iter().map(Cidr::to_string).collect();
-    let http = common.http.map_or("127.0.0.1:7413".to_owned(), |http| http.to_string());
-    let mut settings = toml! {
-        name = name
-        [registry]
-        nodes = nodes
-        [http]
-        listen = http
-    };
-    let Some(ExternalServer { settings: external, ca_pem: server_ca, unused }) = external else {
+    agent.invite(common.ttl, common.trial.dry_run, session).await
+}
+
+/// An agent that is to be invited.
+pub(super) struct NewAgent {
+    pub name: String,
+    pub region: String,
+    pub group: String,
+    pub host: String,
+    pub bind: Option<IpAddr>,
+    /// PostgreSQL's port.
+    pub port: u16,
+    /// The address for probes and metrics.
+    pub http: String,
+    pub allow: Vec<Cidr>,
+    pub external: Option<ExternalServer>,
+}
+
+impl NewAgent {
+    /// Creates the agent's join token, and returns its invitation.
+    pub(super) async fn invite(
+        &self,
+        ttl: Duration,
+        is_dry_run: bool,
+        session: &Session,
+    ) -> Result<Invitation, Failure> {
+        let NewAgent { name, group, external, .. } = self;
+        let primary = match external {
+            Some(_) => existing(group, session).await?.map(|found| found.primary),
+            None => primary(group, name, session).await?,
+        };
+        let settings = self.settings(api_addresses(&cluster(session).await?));
+        let order = v1::CreateJoinTokenRequest {
+            role: v1::Role::Agent.into(),
+            name: name.clone(),
+            region: self.region.clone(),
+            group: group.clone(),
+            external: external.is_some(),
+            ..Default::default()
+        };
+        let token = token(order, ttl, is_dry_run, session).await?;
+        let other = primary.as_ref().filter(|primary| *primary != name);
+        session.say(&match (other, external) {
+            (Some(primary), None) => format!("{name} joins group {group} as a standby of {primary}"),
+            (None, None) => format!("{name} joins group {group} as its primary"),
+            (Some(acting), Some(_)) => {
+                format!("{name} joins the external group {group} as a spare for {acting}")
+            }
+            (None, Some(_)) => format!("{name} joins the external group {group} as its acting agent"),
+        });
+        let Some(server) = external else {
+            let is_primary = primary.as_ref() == Some(name);
+            return Ok(Invitation::new(settings, Role::Agent { token, is_primary }));
+        };
+        if !server.unused.is_empty() {
+            session.say(&format!("the agent does not use the URL's {}", server.unused.join(", ")));
+        }
+        Ok(Invitation::new(settings, Role::ExternalAgent { token, server_ca: server.ca_pem.clone() }))
+    }
+
+    /// The agent's configuration, without paths.
+    pub(super) fn settings(&self, nodes: Vec<String>) -> Table {
+        let (name, host, http) = (self.name.clone(), self.host.clone(), self.http.clone());
+        let ip = self.bind.or_else(|| self.host.parse().ok());
+        let listen = ip.map_or("*".to_owned(), |ip| ip.to_string());
+        let mut settings = toml! {
+            name = name
+            [registry]
+            nodes = nodes
+            [http]
+            listen = http
+        };
+        let Some(server) = &self.external else {
+            let port = i64::from(self.port);
+            let allowed: Vec<String> = self.allow.iter().map(Cidr::to_string).collect();
+            settings.extend(toml! {
+                [postgres]
+                listen = listen
+                port = port
+                advertise_host = host
+                default_cidrs = allowed
+            });
+            return settings;
+        };
+        settings.insert("external".to_owned(), server.settings.clone().into());
         settings.extend(toml! {
             [postgres]
+            mode = "external"
+            [transfer]
+            host = host
             listen = listen
-            port = port
-            advertise_host = host
-            default_cidrs = allowed
         });
-        return Ok(Invitation::new(settings, Role::Agent { token, is_primary }));
-    };
-    if !unused.is_empty() {
-        session.say(&format!("the agent does not use the URL's {}", unused.join(", ")));
+        settings
     }
-    settings.insert("external".to_owned(), external.into());
-    settings.extend(toml! {
-        [postgres]
-        mode = "external"
-        [transfer]
-        host = host
-        listen = listen
-    });
-    Ok(Invitation::new(settings, Role::ExternalAgent { token, server_ca }))
+}
+
+/// An agent's default name: the first part of its host's name.
+pub(super) fn name_from(host: &str) -> Option<String> {
+    let label = host.split('.').next().filter(|_| host.parse::<IpAddr>().is_err());
+    name(label?).ok()
 }
 
 async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failure> {
@@ -381,23 +445,24 @@ fn api_addresses(cluster: &v1::GetClusterResponse) -> Vec<String> {
 
 async fn token(
     mut order: v1::CreateJoinTokenRequest,
-    args: &CommonArgs,
+    ttl: Duration,
+    is_dry_run: bool,
     session: &Session,
 ) -> Result<String, Failure> {
     order.request_id = session.request_id();
-    order.ttl = args.ttl.try_into().ok();
-    order.validate_only = args.trial.dry_run;
+    order.ttl = ttl.try_into().ok();
+    order.validate_only = is_dry_run;
     let mut client = session.api()?.access();
     let made = client.create_join_token(session.ask(order)).await?.into_inner();
     session.say(&format!("usable once, until {}", time(made.expire_time)));
     Ok(made.token)
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
+pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-fn address(host: &str, port: u16) -> String {
+pub(super) fn address(host: &str, port: u16) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
@@ -421,12 +486,12 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     let name = Name::parse(&text.trim().to_ascii_lowercase());
     name.map(|name| name.to_string()).map_err(|error| error.to_string())
 }
 
-fn cidr(text: &str) -> Result<Cidr, String> {
+pub(super) fn cidr(text: &str) -> Result<Cidr, String> {
     Cidr::parse(text.trim()).map_err(|error| error.to_string())
 }
 

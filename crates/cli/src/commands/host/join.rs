@@ -2,10 +2,10 @@
 //!
 //! Every step is skipped if it is already done, so the command can be repeated after a failure.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, IsTerminal, Read, Write};
 use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -19,11 +19,12 @@ use toml::{Table, Value};
 
 use super::invitation::{Invitation, Role};
 use super::layout::{Layout, Service};
+use super::process;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
 const INVITATION_BYTES_MAX: u64 = 1 << 20;
-const CONFIG_HEADER: &str = "# Written by `reeve host join`. You may edit it; it is never overwritten.\n";
+const CONFIG_HEADER: &str = "# Written by Reeve. You may edit it; it is never overwritten.\n";
 /// The keys in which an existing configuration must match the invitation. If any of them differs, the join fails.
 const IDENTIFYING: [&str; 9] = [
     "cluster",
@@ -40,7 +41,7 @@ const IDENTIFYING: [&str; 9] = [
 /// Set up this machine from an invitation, and start its service
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve host invite node n2.example --dir hospital | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
+    after_help = "Examples:\n  reeve host invite node n2.example | ssh n2.example sudo reeve host join\n  sudo reeve host join db2.invitation\n  reeve host join db2.invitation --dir ~/reeve-db2"
 )]
 pub struct Join {
     /// The invitation file; standard input by default
@@ -79,19 +80,24 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if let Some(path) = &args.root_key {
         layout.root_key = absolute(path)?;
     }
-    let program = reeve_local::program(service.program()).map_err(|error| {
-        Failure::error(format!("{} is not installed", service.program()), format!("{error:#}"))
-            .fix(format!("install the package {}", service.name()))
-    })?;
+    let is_member = install(&layout, &invitation, session)?;
 
-    let existing = existing_config(&layout.config, &invitation.settings)?;
-    let is_new = existing.is_none();
-    let config = existing.unwrap_or_else(|| {
-        let mut config = invitation.settings.clone();
-        merge(&mut config, &layout.paths());
-        config
-    });
-    let host = Host { layout, program, config };
+    let (name, config) = (service.name(), layout.config.display());
+    if args.dir.is_some() {
+        session.say(&format!("start it with: {} --config {config}", service.program()));
+    } else if args.no_start {
+        session.say(&format!("start it with: systemctl enable --now {name}"));
+    } else {
+        // Restart after a join, because an agent may still be running with its expired certificate.
+        process::enable(service, if is_member { "start" } else { "restart" })?;
+        session.say(&format!("{name} is running; its settings are in {config}"));
+    }
+    Ok(())
+}
+
+/// Writes the host's files, and gets its identity. Returns whether the host had joined before.
+pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Session) -> Result<bool, Failure> {
+    let (host, is_new) = Host::new(layout, &invitation.settings)?;
     let is_member = host.is_member(&invitation.role)?;
     if !is_member {
         host.check_postgres(&invitation.role)?;
@@ -109,7 +115,7 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
         on_trial.extend(is_new.then(|| host.layout.config.clone()));
         if !is_new {
-            host.report_kept_settings(&invitation, server_ca, session)?;
+            host.report_kept_settings(invitation, server_ca, session)?;
         }
     }
     if is_new {
@@ -118,26 +124,51 @@ pub fn run(args: &Join, session: &Session) -> Result<(), Failure> {
     if is_member {
         session.say("this host has already joined; the invitation was not used");
     } else {
-        let joined = host.layout.as_owner(|| host.join(&invitation));
+        let joined = host.layout.as_owner(|| host.join(invitation));
         for file in on_trial.iter().filter(|_| joined.is_err()) {
             // If the removal fails, the next attempt reports the leftover file.
             let _ = fs::remove_file(file);
         }
         session.say(&joined?);
     }
+    Ok(is_member)
+}
 
-    let (name, config) = (service.name(), host.layout.config.display());
-    if args.dir.is_some() {
-        session.say(&format!("start it with: {} --config {config}", service.program()));
-    } else if args.no_start {
-        session.say(&format!("start it with: systemctl enable --now {name}"));
-    } else {
-        systemctl("enable", name)?;
-        // Restart after a join, because an agent may still be running with its expired certificate.
-        systemctl(if is_member { "start" } else { "restart" }, name)?;
-        session.say(&format!("{name} is running; its settings are in {config}"));
+/// Installs a cluster's first node from the folder `from`, which holds its certificate and its data. The data is put
+/// in place last, so a node that has data is complete. Existing data is left alone.
+pub(super) fn install_node(
+    layout: &Layout,
+    settings: &Table,
+    root_key: &str,
+    from: &Path,
+) -> Result<(), Failure> {
+    let (host, is_new) = Host::new(layout, settings)?;
+    let data_dir = host.path("data_dir")?;
+    if data_dir.exists() {
+        return Ok(());
     }
-    Ok(())
+    layout.make_state_dir()?;
+    layout.make_config_dir()?;
+    host.keep_root_key(root_key)?;
+    if is_new {
+        host.write_config()?;
+    }
+    for (setting, file) in
+        [("identity.cert", "node.crt"), ("identity.key", "node.key.pem"), ("identity.ca", "root.crt")]
+    {
+        host.copy(&from.join(file), &host.path(setting)?)?;
+    }
+    let part = data_dir.with_added_extension("part");
+    layout.as_owner(|| {
+        // If an interrupted copy cannot be removed, the next step reports that the folder exists.
+        let _ = fs::remove_dir_all(&part);
+        Ok(())
+    })?;
+    host.copy(&from.join("data"), &part)?;
+    layout.as_owner(|| {
+        let renamed = reeve_storage::files::rename(&part, &data_dir);
+        Ok(renamed.with_context(|| format!("cannot create {}", data_dir.display()))?)
+    })
 }
 
 fn read_invitation(file: Option<&Path>) -> Result<Invitation, Failure> {
@@ -177,6 +208,38 @@ struct Host {
 }
 
 impl Host {
+    /// Takes the existing configuration, or makes one from `settings`. Also returns whether the configuration is new.
+    fn new(layout: &Layout, settings: &Table) -> Result<(Host, bool), Failure> {
+        let program = layout.program()?;
+        let existing = existing_config(&layout.config, settings)?;
+        let is_new = existing.is_none();
+        let config = existing.unwrap_or_else(|| {
+            let mut config = settings.clone();
+            merge(&mut config, &layout.paths());
+            config
+        });
+        Ok((Host { layout: layout.clone(), program, config }, is_new))
+    }
+
+    /// Copies a file or a folder, and syncs the copy. The current user reads, and the service's user writes.
+    fn copy(&self, from: &Path, to: &Path) -> Result<(), Failure> {
+        let failed = || format!("cannot copy {} to {}", from.display(), to.display());
+        if !from.is_dir() {
+            let mut source = File::open(from).with_context(failed)?;
+            return self.layout.as_owner(|| {
+                let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(to);
+                let mut copy = opened.with_context(failed)?;
+                Ok(io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all()).with_context(failed)?)
+            });
+        }
+        self.layout.as_owner(|| Ok(DirBuilder::new().mode(0o700).create(to).with_context(failed)?))?;
+        for entry in fs::read_dir(from).with_context(failed)? {
+            let name = entry.with_context(failed)?.file_name();
+            self.copy(&from.join(&name), &to.join(&name))?;
+        }
+        Ok(File::open(to).and_then(|folder| folder.sync_all()).with_context(failed)?)
+    }
+
     /// Whether this host has already joined, and its service can start with the existing identity.
     fn is_member(&self, role: &Role) -> Result<bool, Failure> {
         let data_dir = self.path("data_dir")?;
@@ -345,28 +408,18 @@ impl Host {
     }
 }
 
-fn systemctl(verb: &str, unit: &str) -> Result<(), Failure> {
-    let why = match Command::new("systemctl").args([verb, unit]).output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) => format!("cannot run systemctl: {error}"),
-    };
-    let failure = Failure::error(format!("this host has joined, but {unit} is not running"), why);
-    Err(failure.fix(format!("read `journalctl -u {unit}`, then run `systemctl enable --now {unit}`")))
-}
-
 fn conflict(why: String, fix: &str) -> Failure {
     Failure::new(Exit::Conflict, "this host was not set up", why).fix(fix)
 }
 
-fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
+pub(super) fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
     match key.split_once('.') {
         Some((section, key)) => table.get(section)?.get(key),
         None => table.get(key),
     }
 }
 
-fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
+pub(super) fn read_if_exists(path: &Path) -> anyhow::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
@@ -378,7 +431,7 @@ fn holds_ca(path: &Path, pem: &str) -> bool {
 }
 
 /// Writes a file that the service's user can read, regardless of the umask.
-fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
+pub(super) fn write_readable(path: &Path, text: &str) -> Result<(), Failure> {
     write(path, text, None)?;
     let readable = fs::set_permissions(path, Permissions::from_mode(0o644));
     Ok(readable.with_context(|| format!("cannot write {}", path.display()))?)

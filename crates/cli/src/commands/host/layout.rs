@@ -46,7 +46,7 @@ impl Service {
         }
     }
 
-    fn user(self) -> &'static str {
+    pub fn user(self) -> &'static str {
         match self {
             Service::Registry => "reeve",
             Service::Agent => "postgres",
@@ -55,11 +55,12 @@ impl Service {
     }
 }
 
+#[derive(Clone)]
 pub struct Layout {
     pub service: Service,
     pub config: PathBuf,
     pub root_key: PathBuf,
-    state_dir: PathBuf,
+    pub state_dir: PathBuf,
     socket_dir: PathBuf,
     /// The user id and group id of the service. `None` if the service runs as the current user.
     pub owner: Option<(u32, u32)>,
@@ -97,6 +98,14 @@ impl Layout {
             state_dir: dir,
             owner: None,
         }
+    }
+
+    /// The path of the service's program.
+    pub fn program(&self) -> Result<PathBuf, Failure> {
+        reeve_local::program(self.service.program()).map_err(|error| {
+            Failure::error(format!("{} is not installed", self.service.program()), format!("{error:#}"))
+                .fix(format!("install the package {}", self.service.name()))
+        })
     }
 
     /// The configuration settings that hold this layout's paths.
@@ -146,31 +155,45 @@ impl Layout {
 
     /// Creates the configuration's folder if it is missing. The service's user can enter it whatever the umask is.
     pub fn make_config_dir(&self) -> anyhow::Result<()> {
-        let Some(dir) = self.config.parent().filter(|dir| !dir.exists()) else {
-            return Ok(());
-        };
-        fs::create_dir_all(dir)
-            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o755)))
-            .with_context(|| format!("cannot create {}", dir.display()))
+        self.config.parent().map_or(Ok(()), make_open_dir)
     }
 
     /// Runs `work` as the service's user. Programs that `work` starts run as that user too. Root must not write into
     /// that user's folders, because a symbolic link there could redirect the write.
     pub fn as_owner<T: Send>(&self, work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
-        let Some((uid, gid)) = self.owner else {
-            return work();
-        };
-        let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
-        let switched = move || {
-            set_thread_groups(&[gid])
-                .and_then(|()| set_thread_res_gid(gid, gid, gid))
-                .and_then(|()| set_thread_res_uid(uid, uid, uid))
-                .with_context(|| format!("cannot become the user {}", self.service.user()))?;
-            work()
-        };
-        std::thread::scope(|scope| scope.spawn(switched).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        as_user(self.service.user(), self.owner, work)
     }
+}
+
+/// Creates a folder if it is missing. Other users can enter it whatever the umask is.
+pub fn make_open_dir(dir: &Path) -> anyhow::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(dir)
+        .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o755)))
+        .with_context(|| format!("cannot create {}", dir.display()))
+}
+
+/// Runs `work` with the user id and group id of the user `name`, or as the current user if `ids` is `None`.
+pub fn as_user<T: Send>(
+    name: &str,
+    ids: Option<(u32, u32)>,
+    work: impl FnOnce() -> Result<T, Failure> + Send,
+) -> Result<T, Failure> {
+    let Some((uid, gid)) = ids else {
+        return work();
+    };
+    let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    let switched = move || {
+        set_thread_groups(&[gid])
+            .and_then(|()| set_thread_res_gid(gid, gid, gid))
+            .and_then(|()| set_thread_res_uid(uid, uid, uid))
+            .with_context(|| format!("cannot become the user {name}"))?;
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(switched).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn id(kind: &str, user: &str) -> Option<u32> {

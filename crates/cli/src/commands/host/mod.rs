@@ -3,12 +3,18 @@
 //! ```text
 //! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
 //! ```
+//! `machine` does both sides on one machine, for `reeve setup` and `reeve recover`.
 
-mod external;
+mod account;
+mod checks;
+pub(crate) mod external;
+mod folder_store;
 mod invitation;
-mod invite;
+pub(crate) mod invite;
 mod join;
 mod layout;
+pub(crate) mod machine;
+mod process;
 mod server_url;
 
 use clap::{Args, Subcommand};

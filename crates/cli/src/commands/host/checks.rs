@@ -1,0 +1,139 @@
+//! Checks of this machine that run before a node or an agent is installed. No check changes anything.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use reeve_bootstrap::tables::{merge, text};
+use rustix::fs::Access;
+use toml::toml;
+
+use super::invite::NewAgent;
+use super::join::write_readable;
+use super::layout::Layout;
+use crate::failure::{Exit, Failure};
+
+/// The addresses that the host's name resolves to on this machine.
+pub(super) fn resolve(host: &str) -> Result<Vec<IpAddr>, Failure> {
+    let found = (host, 0u16).to_socket_addrs().map_err(|error| {
+        Failure::usage(format!("the name {host} cannot be resolved"), error.to_string())
+            .fix("give --host the name or IP address at which other machines reach this one")
+    })?;
+    Ok(found.map(|address| address.ip()).collect())
+}
+
+/// Checks that a service can listen on the address. `flag` chooses another port.
+pub(super) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
+    let Err(error) = TcpListener::bind(address) else {
+        return Ok(());
+    };
+    Err(match error.kind() {
+        ErrorKind::AddrInUse => {
+            Failure::new(Exit::Conflict, format!("another program listens on port {}", address.port()), "")
+                .fix(format!("stop that program, or choose another port with {flag}"))
+        }
+        ErrorKind::AddrNotAvailable => {
+            Failure::usage(format!("{} is not an address of this machine", address.ip()), "")
+                .fix("correct --host; if the machine is behind NAT, add --bind 0.0.0.0")
+        }
+        _ => Failure::error(format!("cannot listen on {address}"), error.to_string())
+            .fix(format!("choose another port with {flag}")),
+    })
+}
+
+pub(super) fn systemd() -> Result<(), Failure> {
+    match Path::new("/run/systemd/system").is_dir() {
+        true => Ok(()),
+        false => Err(Failure::error("systemd is not running", "it starts the node and the agent")
+            .fix("add --dir DIR to run them without systemd")),
+    }
+}
+
+/// The path itself if it exists, or else the nearest folder above it that exists.
+pub(super) fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|above| above.exists()).unwrap_or(path)
+}
+
+/// Checks that the current thread's user can create files in the folder, or can create the folder.
+pub(super) fn writable(folder: &Path) -> Result<(), Failure> {
+    let existing = nearest_existing(folder);
+    let what = format!("cannot write to {}", existing.display());
+    if !existing.is_dir() {
+        return Err(Failure::error(what, "it is not a folder"));
+    }
+    let access = rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK);
+    access.map_err(|error| Failure::error(what, error.to_string()))
+}
+
+/// Checks that other users can enter every folder above `path`. A root agent runs PostgreSQL as another user.
+pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
+    let is_closed =
+        |above: &&Path| above.metadata().is_ok_and(|found| found.is_dir() && found.mode() & 0o001 == 0);
+    match path.ancestors().skip(1).find(is_closed) {
+        Some(closed) => {
+            let why = format!("other users cannot enter {}", closed.display());
+            Err(Failure::usage(format!("the services cannot reach {}", path.display()), why)
+                .fix("choose another folder"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Runs `reeve-agent check` as the agent's user, with a temporary configuration. That command checks PostgreSQL and
+/// pgBackRest, or the external server and its account.
+pub(super) fn agent(layout: &Layout, agent: &NewAgent, node: String) -> Result<(), Failure> {
+    let program = layout.program()?;
+    let mut settings = agent.settings(vec![node]);
+    merge(&mut settings, &layout.paths());
+    let output = layout.as_owner(|| {
+        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
+        let (config, ca_file) = (folder.path().join("agent.toml"), folder.path().join("server-ca.crt"));
+        if let Some(server) = &agent.external {
+            write_readable(&ca_file, &server.ca_pem)?;
+            let paths = toml! {
+                [external]
+                ca_file = (text(&ca_file))
+            };
+            merge(&mut settings, &paths);
+        }
+        write_readable(&config, &toml::to_string(&settings).context("serializing the agent's settings")?)?;
+        let mut command = Command::new(&program);
+        command.arg("--config").arg(&config).arg("check");
+        let output = command.current_dir("/").env_remove("RUST_BACKTRACE").stdin(Stdio::null()).output();
+        Ok(output.with_context(|| format!("cannot run {}", program.display()))?)
+    })?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let why = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::error("the agent cannot run on this machine", why.trim().trim_start_matches("Error: ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_port_that_is_in_use_is_named_with_its_flag() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let failure = port(listener.local_addr().unwrap(), "--postgres-port").unwrap_err();
+        assert_eq!(failure.exit, Exit::Conflict);
+        assert!(failure.fix.contains("--postgres-port"), "{failure}");
+    }
+
+    #[test]
+    fn a_folder_is_judged_by_the_folders_above_it() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), "").unwrap();
+        assert!(writable(&dir.path().join("new/store")).is_ok());
+        assert_eq!(writable(&dir.path().join("file/store")).unwrap_err().why, "it is not a folder");
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
+        assert!(reachable(&dir.path().join("store")).unwrap_err().why.contains("cannot enter"));
+    }
+}

@@ -1,0 +1,495 @@
+//! Installs and starts a cluster's first node and first agent on this machine, for `reeve setup` and `reeve recover`.
+//!
+//! ```text
+//! check ─► account.save_admin ─► install_node ─► share_store ─► start_node ─► start_agent ─► account.save_sql_identity
+//! ```
+//! Every step can be repeated. With `--dir`, the services are detached processes and not systemd units:
+//! ```text
+//! DIR/node/  DIR/agent/  DIR/reeve-registry.{log,pid}  DIR/reeve-agent.{log,pid}
+//! ```
+
+use std::fs::{self, File};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use clap::{Args, value_parser};
+use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses};
+use reeve_client::v1;
+use reeve_domain::values::Cidr;
+use rustix::process::geteuid;
+use toml::{Table, Value, toml};
+
+use super::account::Account;
+use super::external::ExternalServer;
+use super::invite::{self, NewAgent};
+use super::layout::{Layout, Service, make_open_dir};
+use super::process::{self, Detached};
+use super::{checks, folder_store, join};
+use crate::context_file::Context;
+use crate::failure::{Exit, Failure};
+use crate::session::{GlobalArgs, NodesArgs, Session};
+
+const HEADING: &str = "This machine";
+/// The distance of each port from `--port`.
+const PEER: u16 = 1;
+const CONSOLE: u16 = 2;
+const NODE_HTTP: u16 = 3;
+const AGENT_HTTP: u16 = 13;
+const TOKEN_TTL: Duration = Duration::from_secs(600);
+const POLL: Duration = Duration::from_millis(250);
+
+// The flags of `ExternalArgs` conflict with the ids `allow` and `port`, so `port` must be PostgreSQL's port.
+#[derive(Debug, Args)]
+pub(crate) struct MachineArgs {
+    /// The name or IP address at which others reach this machine; by default its host name
+    #[arg(long, value_parser = invite::host, help_heading = HEADING)]
+    host: Option<String>,
+    /// The address to listen on
+    ///
+    /// The default is HOST if HOST is an IP address, and otherwise all addresses.
+    #[arg(long, value_name = "IP", help_heading = HEADING)]
+    bind: Option<IpAddr>,
+    /// The networks from which clients may connect to PostgreSQL; this machine always may
+    #[arg(long, value_delimiter = ',', value_parser = invite::cidr, value_name = "CIDRS", help_heading = HEADING)]
+    allow: Vec<Cidr>,
+    /// The node's port for clients and agents
+    ///
+    /// Other nodes use PORT+1, and the console uses PORT+2. Metrics are on PORT+3 and PORT+13, on loopback.
+    #[arg(
+        long = "port",
+        default_value_t = 7400,
+        value_parser = value_parser!(u16).range(1..=65_522),
+        value_name = "PORT",
+        help_heading = HEADING
+    )]
+    base_port: u16,
+    /// PostgreSQL's port
+    #[arg(
+        long = "postgres-port",
+        default_value_t = 5432,
+        value_parser = value_parser!(u16).range(1..),
+        help_heading = HEADING
+    )]
+    port: u16,
+    /// Keep everything in this folder, and run it as the current user without systemd
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    dir: Option<PathBuf>,
+}
+
+/// This machine, with the paths and addresses of its node and its agent.
+pub(crate) struct Machine {
+    /// The name or IP address at which others reach this machine.
+    pub host: String,
+    /// The person who gets the admin's identity.
+    pub account: Account,
+    bind: Option<IpAddr>,
+    allow: Vec<Cidr>,
+    base_port: u16,
+    postgres_port: u16,
+    dir: Option<PathBuf>,
+    external: Option<ExternalServer>,
+    node: Layout,
+    agent: Layout,
+}
+
+impl Machine {
+    /// Fills in the defaults, and changes nothing. Without `external`, the agent runs its own PostgreSQL.
+    pub(crate) fn new(args: &MachineArgs, external: Option<ExternalServer>) -> Result<Machine, Failure> {
+        let service = if external.is_some() { Service::ExternalAgent } else { Service::Agent };
+        let dir = args.dir.as_deref().map(std::path::absolute).transpose().map_err(anyhow::Error::from)?;
+        let (node, agent, account) = match &dir {
+            Some(dir) => (
+                Layout::in_folder(Service::Registry, dir.join("node")),
+                Layout::in_folder(service, dir.join("agent")),
+                Account::current()?,
+            ),
+            None => (Layout::system(Service::Registry)?, Layout::system(service)?, Account::behind_sudo()?),
+        };
+        let host = args.host.clone().or_else(host_name).ok_or_else(|| {
+            Failure::usage("this machine has no usable host name", "").fix("add --host NAME, or --host IP")
+        })?;
+        let loopback = (host == "localhost").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        Ok(Machine {
+            bind: args.bind.or_else(|| host.parse().ok()).or(loopback),
+            host,
+            account,
+            allow: args.allow.clone(),
+            base_port: args.base_port,
+            postgres_port: args.port,
+            dir,
+            external,
+            node,
+            agent,
+        })
+    }
+
+    /// The addresses at which clients and other nodes reach the node.
+    pub(crate) fn advertised(&self) -> AdvertisedAddresses {
+        let at = |offset: u16| invite::address(&self.host, self.base_port + offset);
+        AdvertisedAddresses { api: at(0), peer: at(PEER) }
+    }
+
+    pub(crate) fn listen(&self) -> ListenAddresses {
+        ListenAddresses {
+            api: self.public(self.base_port).to_string(),
+            peer: self.public(self.base_port + PEER).to_string(),
+            http: self.loopback(NODE_HTTP).to_string(),
+        }
+    }
+
+    pub(crate) fn console_url(&self) -> String {
+        format!("https://{}", invite::address(&self.host, self.base_port + CONSOLE))
+    }
+
+    /// The agent's default name.
+    pub(crate) fn agent_name(&self) -> String {
+        invite::name_from(&self.host).unwrap_or_else(|| "db1".to_owned())
+    }
+
+    /// The folder in which a command may keep files of its own: `--dir`, or the configuration's folder.
+    pub(crate) fn folder(&self) -> &Path {
+        self.dir.as_deref().or(self.node.config.parent()).unwrap_or(Path::new("/"))
+    }
+
+    /// The node's copy of the root key.
+    pub(crate) fn root_key(&self) -> &Path {
+        &self.node.root_key
+    }
+
+    /// Whether a node with data is installed.
+    pub(crate) fn has_node(&self) -> bool {
+        self.node.config.exists() && has_content(&self.node.state_dir.join("data"))
+    }
+
+    /// The installed node's value of a setting such as `advertise.api`.
+    pub(crate) fn node_setting(&self, key: &str) -> Result<Option<String>, Failure> {
+        setting(&self.node, key)
+    }
+
+    /// The configuration files, keys and data folders that a node or an agent already has on this machine.
+    pub(crate) fn existing_files(&self) -> Vec<PathBuf> {
+        let files = [&self.node.config, &self.node.root_key, &self.agent.config];
+        let files = files.into_iter().filter(|file| file.exists());
+        let folders =
+            [&self.node.state_dir, &self.agent.state_dir].into_iter().filter(|dir| has_content(dir));
+        files.chain(folders).cloned().collect()
+    }
+
+    /// Checks the programs, systemd, the ports and the folder store, and returns each problem. Skips what an earlier
+    /// run has installed. Pass the result to [`refuse`].
+    pub(crate) fn check(&self, store: Option<&Path>) -> Vec<Failure> {
+        let mut results =
+            vec![self.node.program().map(drop), checks::resolve(&self.host).map(drop), self.account.check()];
+        match &self.dir {
+            Some(dir) => {
+                results.push(checks::writable(dir));
+                results.extend(geteuid().is_root().then(|| checks::reachable(&self.agent.state_dir)));
+            }
+            None => results.extend([checks::systemd(), self.check_password_source()]),
+        }
+        let mut ports = Vec::new();
+        if !self.has_node() {
+            ports.extend([0, PEER, CONSOLE].map(|offset| (self.public(self.base_port + offset), "--port")));
+            ports.push((self.loopback(NODE_HTTP), "--port"));
+        }
+        if !self.agent.config.exists() {
+            ports.push((self.loopback(AGENT_HTTP), "--port"));
+            if self.external.is_none() {
+                if ports.iter().any(|(address, _)| address.port() == self.postgres_port) {
+                    let what = format!("Reeve needs port {} for itself", self.postgres_port);
+                    results.push(Err(Failure::usage(what, "").fix("choose another --postgres-port")));
+                }
+                ports.push((self.public(self.postgres_port), "--postgres-port"));
+            }
+            let agent = self.new_agent(&self.agent_name(), "", "");
+            results.push(checks::agent(&self.agent, &agent, self.advertised().api));
+        }
+        results.extend(ports.into_iter().map(|(address, flag)| checks::port(address, flag)));
+        results.extend(store.map(|folder| folder_store::check(folder, &self.node, &self.agent)));
+        let mut problems: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
+        problems.dedup();
+        problems
+    }
+
+    /// Whether a folder is on the same file system as the node's or the agent's data.
+    pub(crate) fn shares_disk_with(&self, folder: &Path) -> bool {
+        let device = |path: &Path| checks::nearest_existing(path).metadata().map(|found| found.dev()).ok();
+        [&self.node, &self.agent].into_iter().any(|layout| device(&layout.state_dir) == device(folder))
+    }
+
+    /// Creates [`Machine::folder`], and keeps a second command out until the returned file is dropped.
+    pub(crate) fn lock(&self) -> Result<File, Failure> {
+        let folder = self.folder();
+        make_open_dir(folder)?;
+        let file = File::open(folder).with_context(|| format!("cannot open {}", folder.display()))?;
+        if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
+            let failure = Failure::new(Exit::Conflict, "another command is setting up this machine", "");
+            return Err(failure.fix("wait until that command has ended"));
+        }
+        Ok(file)
+    }
+
+    /// Installs the node, with the console, from a folder that `cluster init` or `cluster snapshot restore` wrote for
+    /// the addresses of [`Machine::advertised`]. The folder's own `registry.toml` is not read.
+    pub(crate) fn install_node(&self, cluster: &str, from: &Path, node_id: u64) -> Result<(), Failure> {
+        let (cluster, id) = (cluster.to_owned(), i64::try_from(node_id).context("the node's id")?);
+        let console = self.public(self.base_port + CONSOLE).to_string();
+        let mut settings = toml! {
+            cluster = cluster
+            node_id = id
+            [web]
+            listen = console
+        };
+        let serializing = "serializing the node's addresses";
+        settings.insert("listen".to_owned(), Value::try_from(self.listen()).context(serializing)?);
+        settings.insert("advertise".to_owned(), Value::try_from(self.advertised()).context(serializing)?);
+        let root_key = invite::read(&from.join("root.key"))?;
+        join::install_node(&self.node, &settings, &root_key, &from.join(format!("n{node_id}")))
+    }
+
+    /// Lets both services write to a folder store. Call it before [`Machine::start_agent`]. It restarts a running
+    /// node, so call [`Machine::start_node`] afterwards to wait for the node.
+    pub(crate) fn share_store(&self, folder: &Path) -> Result<(), Failure> {
+        folder_store::share(folder, &self.node, &self.agent)
+    }
+
+    /// Starts the node unless it is running, and waits until the cluster has a leader.
+    pub(crate) async fn start_node(&self, admin: &Session) -> Result<v1::GetClusterResponse, Failure> {
+        self.start(&self.node)?;
+        self.wait(&self.node, admin, async || {
+            let request = admin.ask(v1::GetClusterRequest::default());
+            let cluster = admin.api()?.cluster().get_cluster(request).await?.into_inner();
+            Ok((cluster.leader_id != 0).then_some(cluster))
+        })
+        .await
+    }
+
+    /// Invites, joins and starts the agent, and waits until it is ready. An agent that has joined keeps its name and
+    /// its group. Returns the agent's group.
+    pub(crate) async fn start_agent(
+        &self,
+        admin: &Session,
+        name: &str,
+        region: &str,
+        group: &str,
+    ) -> Result<v1::Group, Failure> {
+        let name = setting(&self.agent, "name")?.unwrap_or_else(|| name.to_owned());
+        if !self.agent.state_dir.join("agent/identity/agent.crt").exists() {
+            // Each invitation needs a request id of its own.
+            let flags = GlobalArgs { request_id: None, quiet: true, ..admin.flags().clone() };
+            let quiet = Session::new(flags, NodesArgs { nodes: admin.nodes().to_vec() });
+            let invitation = self.new_agent(&name, region, group).invite(TOKEN_TTL, false, &quiet).await?;
+            join::install(&self.agent, &invitation, admin)?;
+        }
+        self.start(&self.agent)?;
+        let is_ready = |member: &v1::Member| {
+            member.name == name && member.state() == v1::member::State::Ready && member.last_seen.is_some()
+        };
+        self.wait(&self.agent, admin, async || {
+            let request = admin.ask(v1::ListGroupsRequest::default());
+            let groups = admin.api()?.groups().list_groups(request).await?.into_inner().groups;
+            Ok(groups.into_iter().find(|group| group.members.iter().any(is_ready)))
+        })
+        .await
+    }
+
+    /// How to stop and start the services. `None` if systemd runs them.
+    pub(crate) fn instructions(&self) -> Option<String> {
+        let dir = self.dir.as_deref()?;
+        let [node, agent] = [&self.node, &self.agent].map(|layout| Detached::new(layout, dir));
+        Some(format!(
+            "The node and the agent do not start again after a reboot. Stop them with:\n  {}\n  {}\n\
+             Start them with:\n  {}\n  {}",
+            agent.stop_command(),
+            node.stop_command(),
+            node.start_command(),
+            agent.start_command()
+        ))
+    }
+
+    fn public(&self, port: u16) -> SocketAddr {
+        SocketAddr::new(self.bind.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port)
+    }
+
+    fn loopback(&self, offset: u16) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port + offset))
+    }
+
+    fn new_agent(&self, name: &str, region: &str, group: &str) -> NewAgent {
+        NewAgent {
+            name: name.to_owned(),
+            region: region.to_owned(),
+            group: group.to_owned(),
+            host: self.host.clone(),
+            bind: self.bind,
+            port: self.postgres_port,
+            http: self.loopback(AGENT_HTTP).to_string(),
+            allow: self.allowlist(),
+            external: self.external.clone(),
+        }
+    }
+
+    /// `--allow`, and the addresses from which this machine connects to itself. `reeve psql` needs those addresses.
+    fn allowlist(&self) -> Vec<Cidr> {
+        let targets = checks::resolve(&self.host).unwrap_or_default();
+        let sources = targets.iter().filter_map(|target| source_address(*target));
+        let own = sources.chain(targets.iter().copied()).chain([IpAddr::V4(Ipv4Addr::LOCALHOST)]);
+        let mut allow: Vec<Cidr> = own.filter_map(|ip| Cidr::parse(&ip.to_string()).ok()).collect();
+        allow.extend(&self.allow);
+        allow.sort();
+        allow.dedup();
+        allow
+    }
+
+    fn check_password_source(&self) -> Result<(), Failure> {
+        if !self.external.as_ref().is_some_and(|server| server.settings.contains_key("password_env")) {
+            return Ok(());
+        }
+        let why = "a systemd service does not inherit your environment";
+        Err(Failure::usage("--password-env cannot be used", why).fix("use --password-file"))
+    }
+
+    fn start(&self, layout: &Layout) -> Result<(), Failure> {
+        match &self.dir {
+            Some(dir) => Detached::new(layout, dir).start(),
+            None => process::enable(layout.service, "start"),
+        }
+    }
+
+    /// Polls until `poll` returns a value. Gives up at `--timeout`, or when a detached process has exited.
+    async fn wait<T>(
+        &self,
+        layout: &Layout,
+        admin: &Session,
+        mut poll: impl AsyncFnMut() -> Result<Option<T>, Failure>,
+    ) -> Result<T, Failure> {
+        let (unit, began) = (layout.service.name(), Instant::now());
+        let detached = self.dir.as_deref().map(|dir| Detached::new(layout, dir));
+        let log = detached
+            .as_ref()
+            .map_or(format!("`journalctl -u {unit}`"), |process| process.log.display().to_string());
+        let fix = format!("read {log}, then run the command again");
+        loop {
+            let why = match poll().await {
+                Ok(Some(value)) => return Ok(value),
+                Ok(None) => String::new(),
+                Err(failure) if failure.exit == Exit::Unavailable => failure.what,
+                Err(failure) => return Err(failure),
+            };
+            tokio::time::sleep(POLL).await;
+            if detached.as_ref().is_some_and(|process| !process.is_running()) {
+                return Err(Failure::error(format!("{unit} has exited"), "").fix(fix));
+            }
+            if began.elapsed() > admin.wait_timeout() {
+                return Err(Failure::new(Exit::TimedOut, format!("{unit} is not ready"), why).fix(fix));
+            }
+        }
+    }
+}
+
+/// A session with the identity of `context`, and with the output options of `session`.
+pub(crate) fn session_as(context: &Context, session: &Session) -> Session {
+    let flags = GlobalArgs {
+        ca: Some(context.ca.clone()),
+        cert: Some(context.cert.clone()),
+        key: Some(context.key.clone()),
+        ..session.flags().clone()
+    };
+    Session::new(flags, NodesArgs { nodes: context.nodes.clone() })
+}
+
+/// Fails if a check found a problem. Prints every problem, so that the user can correct all of them at once.
+pub(crate) fn refuse(problems: &[Failure], session: &Session) -> Result<(), Failure> {
+    let Some(first) = problems.first() else {
+        return Ok(());
+    };
+    for problem in problems {
+        session.complain(&format!("✗ {problem}"));
+    }
+    let what = match problems.len() {
+        1 => "a check failed".to_owned(),
+        count => format!("{count} checks failed"),
+    };
+    Err(Failure::new(first.exit, format!("{what}; nothing was changed"), ""))
+}
+
+fn setting(layout: &Layout, key: &str) -> Result<Option<String>, Failure> {
+    let text = join::read_if_exists(&layout.config)?.unwrap_or_default();
+    let config: Table =
+        toml::from_str(&text).with_context(|| format!("cannot read {}", layout.config.display()))?;
+    Ok(join::get(&config, key).and_then(Value::as_str).map(str::to_owned))
+}
+
+/// Whether the folder holds anything. A newly mounted disk counts as empty.
+fn has_content(folder: &Path) -> bool {
+    fs::read_dir(folder).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lost+found")
+}
+
+/// The machine's full host name, or else its short one.
+fn host_name() -> Option<String> {
+    let full = Command::new("hostname").arg("--fqdn").output().ok().filter(|output| output.status.success());
+    let name = full.map(|output| output.stdout).or_else(|| fs::read("/proc/sys/kernel/hostname").ok())?;
+    invite::host(&String::from_utf8_lossy(&name)).ok()
+}
+
+/// The address from which this machine would connect to `target`. Connecting a UDP socket sends nothing.
+fn source_address(target: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect((target, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(dir: &Path, host: &str) -> Machine {
+        let args = MachineArgs {
+            host: Some(host.to_owned()),
+            bind: None,
+            allow: vec![Cidr::parse("10.0.0.0/8").unwrap()],
+            base_port: 8400,
+            port: 5432,
+            dir: Some(dir.to_owned()),
+        };
+        Machine::new(&args, None).unwrap()
+    }
+
+    #[test]
+    fn the_addresses_follow_from_the_host_and_one_port() {
+        for (host, listen, peer, agent) in [
+            ("db7.example", "0.0.0.0:8400", "db7.example:8401", "db7"),
+            ("localhost", "127.0.0.1:8400", "localhost:8401", "localhost"),
+            ("::1", "[::1]:8400", "[::1]:8401", "db1"),
+        ] {
+            let machine = machine(Path::new("/srv/reeve"), host);
+            assert_eq!(
+                [machine.listen().api, machine.advertised().peer, machine.agent_name()],
+                [listen, peer, agent]
+            );
+        }
+    }
+
+    #[test]
+    fn this_machine_is_always_on_the_allowlist() {
+        let allow = machine(Path::new("/srv/reeve"), "127.0.1.1").allowlist();
+        assert_eq!(allow, ["10.0.0.0/8", "127.0.0.1", "127.0.1.1"].map(|text| Cidr::parse(text).unwrap()));
+    }
+
+    #[test]
+    fn data_without_a_configuration_is_found_and_a_second_command_is_kept_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let machine = machine(dir.path(), "127.0.0.1");
+        fs::create_dir_all(dir.path().join("node/lost+found")).unwrap();
+        assert!(machine.existing_files().is_empty());
+        fs::create_dir_all(dir.path().join("agent/postgres")).unwrap();
+        assert_eq!(machine.existing_files(), [dir.path().join("agent")]);
+        assert!(!machine.has_node());
+        let _held = machine.lock().unwrap();
+        assert_eq!(machine.lock().unwrap_err().exit, Exit::Conflict);
+    }
+}

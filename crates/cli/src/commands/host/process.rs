@@ -1,0 +1,96 @@
+//! Starts a node or an agent: as a systemd service, or with `--dir` as a detached process.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+
+use super::layout::{Layout, Service};
+use crate::failure::Failure;
+
+/// Enables the service's unit, and runs `systemctl VERB` on it.
+pub(super) fn enable(service: Service, verb: &str) -> Result<(), Failure> {
+    let unit = service.name();
+    systemctl(&["enable", unit]).and_then(|()| systemctl(&[verb, unit])).map_err(|why| {
+        Failure::error(format!("this host has joined, but {unit} is not running"), why)
+            .fix(format!("read `journalctl -u {unit}`, then run the command again"))
+    })
+}
+
+/// Runs systemctl. The error is its message.
+pub(super) fn systemctl(arguments: &[&str]) -> Result<(), String> {
+    match Command::new("systemctl").args(arguments).output() {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
+        Err(error) => Err(format!("cannot run systemctl: {error}")),
+    }
+}
+
+/// A service that runs without systemd. Its log and its pid file are in one folder.
+pub(super) struct Detached<'a> {
+    layout: &'a Layout,
+    pub log: PathBuf,
+    pid_file: PathBuf,
+}
+
+impl<'a> Detached<'a> {
+    pub(super) fn new(layout: &'a Layout, dir: &Path) -> Detached<'a> {
+        let file = |extension| dir.join(layout.service.program()).with_extension(extension);
+        Detached { layout, log: file("log"), pid_file: file("pid") }
+    }
+
+    /// Starts the process, unless it is running. The process outlives this command.
+    pub(super) fn start(&self) -> Result<(), Failure> {
+        if self.is_running() {
+            return Ok(());
+        }
+        let program = self.layout.program()?;
+        let writing = |path: &Path| format!("cannot write {}", path.display());
+        let log = File::options().append(true).create(true).open(&self.log);
+        let log = log.with_context(|| writing(&self.log))?;
+        let mut child = Command::new(&program)
+            .arg("--config")
+            .arg(&self.layout.config)
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().with_context(|| writing(&self.log))?)
+            .stderr(log)
+            // Ctrl-C in the terminal must not reach the process.
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("cannot run {}", program.display()))?;
+        let pid = child.id();
+        std::thread::spawn(move || child.wait());
+        Ok(fs::write(&self.pid_file, format!("{pid}\n")).with_context(|| writing(&self.pid_file))?)
+    }
+
+    /// Whether the pid file names a process with this configuration. The pid alone could be another program's by now.
+    pub(super) fn is_running(&self) -> bool {
+        let pid = fs::read_to_string(&self.pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
+        let arguments = pid.and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok()).unwrap_or_default();
+        let config = self.layout.config.as_os_str().as_encoded_bytes();
+        arguments.split(|byte| *byte == 0).any(|argument| argument == config)
+    }
+
+    /// The shell command that stops the process.
+    pub(super) fn stop_command(&self) -> String {
+        format!("kill $(cat {})", quoted(&self.pid_file))
+    }
+
+    /// The shell command that starts the process.
+    pub(super) fn start_command(&self) -> String {
+        let [config, log, pid_file] =
+            [&self.layout.config, &self.log, &self.pid_file].map(|path| quoted(path));
+        format!(
+            "nohup {} --config {config} >>{log} 2>&1 & echo $! >{pid_file}",
+            self.layout.service.program()
+        )
+    }
+}
+
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    shlex::try_quote(&text).map_or_else(|_| text.to_string(), |quoted| quoted.into_owned())
+}

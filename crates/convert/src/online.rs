@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Progress, Status, StepResult, Task};
 use reeve_domain::relocation::move_tenant::Move;
@@ -308,7 +309,11 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             )),
             accept_differences: matches!(
                 operation.task.as_deref(),
-                Some(Task::Move(Move { accept_differences: true, .. }))
+                Some(Task::Move(Move { accept_differences: Accept::Everything, .. }))
+            ),
+            accept_definition_differences: matches!(
+                operation.task.as_deref(),
+                Some(Task::Move(Move { accept_differences: Accept::Definitions, .. }))
             ),
         }),
         Goal::FinishCopy => Input::FinishCopy(v1::FinishCopy {

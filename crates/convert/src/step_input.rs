@@ -1,6 +1,7 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
 use reeve_domain::backup::export::Export;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Loaded, Restore, Source, differences};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::wal_archive::deleted_tenants;
@@ -71,13 +72,16 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             extensions: task.extensions.clone(),
             ..Default::default()
         }),
-        (Task::Trial(Trial::Import(load)), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
-            database: staged(),
-            source: Some(v1::load_database::Source::Upload(transfer(operation))),
-            schema_version: load.schema_version,
-            allow_gaps: true,
-            accept_differences: load.accept_differences,
-        }),
+        (Task::Trial(Trial::Import(load)), Goal::LoadDatabase) => accepting(
+            load.accept_differences,
+            v1::LoadDatabase {
+                database: staged(),
+                source: Some(v1::load_database::Source::Upload(transfer(operation))),
+                schema_version: load.schema_version,
+                allow_gaps: true,
+                ..Default::default()
+            },
+        ),
         (Task::Migrate(task), _) => Input::ChangeSchema(migration::change_schema(state, operation, task)),
         (Task::CheckDrift(_), _) => {
             Input::CheckDrift(migration::check_drift(state, state.tenants.get(&operation.tenant)?))
@@ -85,10 +89,9 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
         (Task::Maintain(task), _) => Input::Maintain(super::maintenance::step(task)),
         (Task::Move(task), _) => move_input(state, operation, task, goal)?,
         (Task::TrialLoad(trial), Goal::TakeBackup) => Input::TakeBackup(take_backup(state, &trial.take)),
-        (Task::TrialLoad(trial), Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
-            accept_differences: trial.accept_differences,
-            ..load_backup(staged(), &trial.take.backup)
-        }),
+        (Task::TrialLoad(trial), Goal::LoadDatabase) => {
+            accepting(trial.accept_differences, load_backup(staged(), &trial.take.backup))
+        }
         (Task::TrialLoad(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::MoveBack(task), Goal::CompareBackup) => Input::CompareBackup(backup_ref(&task.backup)),
         (Task::MoveBack(task), _) => arrival_input(operation, &task.backup, task.accept_differences, goal)?,
@@ -132,26 +135,30 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
             has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
         }),
-        (Source::Upload { schema_version }, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
-            database: staged,
-            source: Some(v1::load_database::Source::Upload(transfer(operation))),
-            schema_version: *schema_version,
-            allow_gaps: state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_2,
-            accept_differences: restore.accept_differences,
-        }),
-        (_, Goal::LoadDatabase) if restore.masking.is_some() => Input::LoadDatabase(v1::LoadDatabase {
-            database: staged,
-            source: Some(v1::load_database::Source::Masked(v1::MaskedBackup {
-                backup: Some(backup_ref(operation.backups().first()?)),
-                masking: restore.masking.as_ref().map(|masking| mask::masking(masking, &operation.id)),
-            })),
-            accept_differences: restore.accept_differences,
-            ..Default::default()
-        }),
-        (_, Goal::LoadDatabase) => Input::LoadDatabase(v1::LoadDatabase {
-            accept_differences: restore.accept_differences,
-            ..load_backup(staged, operation.backups().first()?)
-        }),
+        (Source::Upload { schema_version }, Goal::LoadDatabase) => accepting(
+            restore.accept_differences,
+            v1::LoadDatabase {
+                database: staged,
+                source: Some(v1::load_database::Source::Upload(transfer(operation))),
+                schema_version: *schema_version,
+                allow_gaps: state.cluster.version >= reeve_domain::cluster::version::RELEASE_0_2,
+                ..Default::default()
+            },
+        ),
+        (_, Goal::LoadDatabase) if restore.masking.is_some() => accepting(
+            restore.accept_differences,
+            v1::LoadDatabase {
+                database: staged,
+                source: Some(v1::load_database::Source::Masked(v1::MaskedBackup {
+                    backup: Some(backup_ref(operation.backups().first()?)),
+                    masking: restore.masking.as_ref().map(|masking| mask::masking(masking, &operation.id)),
+                })),
+                ..Default::default()
+            },
+        ),
+        (_, Goal::LoadDatabase) => {
+            accepting(restore.accept_differences, load_backup(staged, operation.backups().first()?))
+        }
         (Source::Kept(kept), Goal::SwapDatabase) => {
             Input::SwapDatabase(v1::SwapDatabase { database: kept.name.clone(), keep_as })
         }
@@ -195,15 +202,13 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
 fn arrival_input(
     operation: &Operation,
     source: &BackupRef,
-    accept_differences: bool,
+    accept_differences: Accept,
     goal: Goal,
 ) -> Option<Input> {
     let database = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
     Some(match goal {
-        Goal::LoadDatabase => {
-            Input::LoadDatabase(v1::LoadDatabase { accept_differences, ..load_backup(database, source) })
-        }
+        Goal::LoadDatabase => accepting(accept_differences, load_backup(database, source)),
         Goal::SwapDatabase => Input::SwapDatabase(v1::SwapDatabase { database, keep_as }),
         Goal::RetireDatabase => Input::RetireDatabase(v1::RetireDatabase { keep_as }),
         Goal::DropSideDatabase => Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] }),
@@ -224,12 +229,20 @@ fn take_backup(state: &State, take: &Take) -> v1::TakeBackup {
 
 fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
     v1::LoadDatabase {
-        allow_gaps: false,
         database,
         source: Some(v1::load_database::Source::Backup(backup_ref(backup))),
-        schema_version: None,
-        accept_differences: false,
+        ..Default::default()
     }
+}
+
+/// Every agent reads `accept_differences` as "accept everything". An agent that does not know the narrower field
+/// therefore accepts no difference, instead of too many.
+fn accepting(accept: Accept, load: v1::LoadDatabase) -> Input {
+    Input::LoadDatabase(v1::LoadDatabase {
+        accept_differences: accept.allows_rows(),
+        accept_definition_differences: accept == Accept::Definitions,
+        ..load
+    })
 }
 
 fn backup_ref(from: &BackupRef) -> v1::BackupRef {

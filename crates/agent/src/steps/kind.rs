@@ -83,6 +83,7 @@ impl StepKind {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
             differences::CAPABILITY,
+            differences::DEFINITIONS_CAPABILITY,
             database_settings::CAPABILITY,
             reeve_domain::schema::CAPABILITY,
             reeve_domain::schema::options::CAPABILITY,

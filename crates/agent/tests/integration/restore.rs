@@ -9,6 +9,7 @@ use reeve_database::backup::restore::Restore;
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::backup::{compare, dump_session};
 use reeve_database::progress::Progress;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_host::catalog_edits;
 use reeve_proto::v1::LoadDatabase;
 use reeve_storage::backup::Contents;
@@ -61,7 +62,7 @@ async fn a_restore_without_catalog_edits_recomputes_values_and_reports_the_diffe
             order: &LoadDatabase::default(),
             row_sets: &contents.rows,
             catalog_edits,
-            accepts_differences: false,
+            accept: Accept::Nothing,
         };
         let chunks = stream::iter([Ok(bytes.clone().into())]).boxed();
         let (archive, mut differences) = (Archive::open(chunks).await.unwrap(), Differences::default());

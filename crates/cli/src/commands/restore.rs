@@ -103,7 +103,7 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     if has_own
         || args.time.is_some()
         || args.masking.mask.is_some()
-        || args.differences.accept_differences
+        || args.differences.accepts_any()
         || args.trial.dry_run
         || args.wait.no_wait
         || args.scheduling.wire().is_some()
@@ -146,7 +146,8 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             source,
             slug: new,
             validate_only: args.trial.dry_run,
-            accept_differences: args.differences.accept_differences,
+            accept_differences: args.differences.accepts_any(),
+            accept_row_differences: args.differences.accept_row_differences,
             expire_after: args.expire_after.map(duration),
         };
         (copy(session, request, masking, &not_restored).await?, plan)
@@ -166,7 +167,8 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
             source,
             turn: args.scheduling.wire(),
             validate_only: args.trial.dry_run,
-            accept_differences: args.differences.accept_differences,
+            accept_differences: args.differences.accepts_any(),
+            accept_row_differences: args.differences.accept_row_differences,
         };
         let response = session.api()?.backups().restore_tenant(session.ask(request)).await;
         let operation = response.map_err(refused(not_restored))?.into_inner().operation;
@@ -222,6 +224,7 @@ async fn copy(
         secret_key,
         expire_after: plain.expire_after,
         accept_differences: plain.accept_differences,
+        accept_row_differences: plain.accept_row_differences,
         validate_only: plain.validate_only,
     };
     let response = session.api()?.masks().clone_masked(session.ask(request)).await;

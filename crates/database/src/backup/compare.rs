@@ -144,13 +144,13 @@ async fn compare_hashes(
     for set in &recorded.rows {
         let object = label(&set.name, set.is_view);
         let Some(relation) = by_name.get(&key(&object)) else {
-            differences.add(&object, "is missing");
+            add_loss(&object, "is missing", set.digest.count, differences);
             continue;
         };
         let uses_query = set.block.is_some();
         let columns = if uses_query { &relation.stored_columns } else { &relation.columns };
         if !set.columns.iter().all(|column| columns.contains(column)) {
-            differences.add(&object, "lacks a column that the backup has");
+            add_loss(&object, "lacks a column that the backup has", set.digest.count, differences);
             continue;
         }
         if uses_query {
@@ -190,6 +190,14 @@ async fn compare_hashes(
     Ok(rows)
 }
 
+/// Adds a difference that loses the data of `rows` rows. An empty table loses only its definition.
+fn add_loss(object: &str, what: &str, rows: u64, differences: &mut Differences) {
+    match rows {
+        0 => differences.add(object, what),
+        _ => differences.add_rows(object, what),
+    }
+}
+
 fn compare_digests(
     object: &str,
     expected: &Digest,
@@ -198,9 +206,10 @@ fn compare_digests(
     differences: &mut Differences,
 ) {
     if found.count != expected.count {
-        differences.add(object, format!("has {} {what}, but the backup has {}", found.count, expected.count));
+        differences
+            .add_rows(object, format!("has {} {what}, but the backup has {}", found.count, expected.count));
     } else if found.hash != expected.hash {
-        differences.add(object, format!("has {what} that differ from the backup's"));
+        differences.add_rows(object, format!("has {what} that differ from the backup's"));
     }
 }
 
@@ -277,7 +286,7 @@ fn compare_counts(
     for (object, expected) in by_root(expected) {
         match found.get(&object) {
             Some(found) => compare_digests(&object, &digest(expected), &digest(*found), "rows", differences),
-            None => differences.add(&object, "is missing"),
+            None => add_loss(&object, "is missing", expected.0, differences),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use reeve_domain::backup::restore::differences::{KEPT_MAX, RESTORE_DIFFERS};
+use reeve_domain::backup::restore::differences::{Accept, KEPT_MAX, RESTORE_DIFFERS};
 
 use crate::error::Error;
 
@@ -12,10 +12,9 @@ const LINE_CHARS_MAX: usize = 300;
 
 #[derive(Default)]
 pub struct Differences {
-    lines: Vec<String>,
-    /// For each of `lines`, the normalised name of its object.
-    objects: Vec<String>,
-    named: BTreeSet<String>,
+    all: Lines,
+    /// The differences in rows and large objects.
+    of_rows: Lines,
     pub unchecked: Vec<String>,
     /// Whether the rows were masked. If so, the masking rules are the likely cause of any difference.
     pub is_masked: bool,
@@ -26,16 +25,88 @@ pub struct Differences {
     pub refreshed: Vec<String>,
 }
 
+/// One line for each object. Only an object's first difference is kept, because it is the cause of the others.
+#[derive(Default)]
+struct Lines {
+    lines: Vec<String>,
+    /// For each of `lines`, the normalised name of its object.
+    objects: Vec<String>,
+    named: BTreeSet<String>,
+}
+
 impl Differences {
-    /// Adds a difference. `object` is a kind and a name, such as `table public.visit`. Only an object's first
-    /// difference is kept, because it is the cause of the others.
+    /// Adds a difference that changes no row. `object` is a kind and a name, such as `table public.visit`.
     pub fn add(&mut self, object: &str, what: impl std::fmt::Display) {
-        let line = format!("{object} {what}");
-        self.push(key(object), line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
+        self.all.add(object, &what);
+    }
+
+    /// Adds rows or large objects that differ or are missing.
+    pub fn add_rows(&mut self, object: &str, what: impl std::fmt::Display) {
+        self.all.add(object, &what);
+        self.of_rows.add(object, &what);
     }
 
     pub fn append(&mut self, other: Differences) {
         self.unchecked.extend(other.unchecked);
+        self.all.append(other.all);
+        self.of_rows.append(other.of_rows);
+    }
+
+    pub fn all(&self) -> &[String] {
+        &self.all.lines
+    }
+
+    /// The differences that `accept` does not allow.
+    pub fn refused(&self, accept: Accept) -> &[String] {
+        match accept {
+            Accept::Nothing => &self.all.lines,
+            Accept::Definitions => &self.of_rows.lines,
+            Accept::Everything => &[],
+        }
+    }
+
+    /// The flag that accepts all of these differences.
+    pub fn flag(&self) -> &'static str {
+        if self.of_rows.lines.is_empty() { "--accept-differences" } else { "--accept-row-differences" }
+    }
+
+    /// Fails if there are differences that `accept` does not allow. Returns the lines to store in the operation.
+    pub fn check(&self, accept: Accept) -> Result<Vec<String>, Error> {
+        let (refused, flag) = (self.refused(accept), self.flag());
+        if refused.is_empty() {
+            return Ok(self.all().iter().take(KEPT_MAX).cloned().collect());
+        }
+        let advice = if self.is_masked {
+            format!(
+                "Masked values may break a constraint or fit no partition: change the masking rules of the \
+                 columns that `reeve mask check TENANT RULES` names as not checked. With {flag}, anything that \
+                 could not be loaded is left out"
+            )
+        } else if self.of_rows.lines.is_empty() {
+            format!(
+                "To continue with these differences, repeat the command with {flag}. Differing rows still fail"
+            )
+        } else {
+            format!(
+                "To get everything else, repeat the command with {flag}. That leaves out the tables and rows that \
+                 could not be loaded, so correct them in the source first if you can"
+            )
+        };
+        let message = format!(
+            "the loaded database differs from its source, and was discarded: {}. {advice}",
+            list(refused, LISTED_BYTES_MAX)
+        );
+        Err(Error::permanent(RESTORE_DIFFERS, message))
+    }
+}
+
+impl Lines {
+    fn add(&mut self, object: &str, what: &dyn std::fmt::Display) {
+        let line = format!("{object} {what}");
+        self.push(key(object), line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
+    }
+
+    fn append(&mut self, other: Lines) {
         for (object, line) in other.objects.into_iter().zip(other.lines) {
             self.push(object, line);
         }
@@ -46,33 +117,6 @@ impl Differences {
             self.objects.push(object);
             self.lines.push(line);
         }
-    }
-
-    pub fn all(&self) -> &[String] {
-        &self.lines
-    }
-
-    /// Fails if there are differences and they are not accepted. Returns the lines to store in the operation.
-    pub fn check(&self, are_accepted: bool) -> Result<Vec<String>, Error> {
-        if are_accepted || self.lines.is_empty() {
-            return Ok(self.lines.iter().take(KEPT_MAX).cloned().collect());
-        }
-        let advice = match self.is_masked {
-            true => {
-                "Masked values may break a constraint or fit no partition: change the masking rules of the \
-                     columns that `reeve mask check TENANT RULES` names as not checked. With --accept-differences, \
-                     anything that could not be loaded is left out"
-            }
-            false => {
-                "To get everything else, repeat the command with --accept-differences. That leaves out the tables \
-                      and rows that could not be loaded, so correct them in the source first if you can"
-            }
-        };
-        let message = format!(
-            "the loaded database differs from its source, and was discarded: {}. {advice}",
-            list(&self.lines, LISTED_BYTES_MAX)
-        );
-        Err(Error::permanent(RESTORE_DIFFERS, message))
     }
 }
 
@@ -103,18 +147,38 @@ mod tests {
     #[test]
     fn an_object_is_listed_once_and_a_long_list_is_shortened() {
         let mut differences = Differences::default();
-        assert_eq!(differences.check(false), Ok(Vec::new()));
+        assert_eq!(differences.check(Accept::Nothing), Ok(Vec::new()));
         differences.add("table public.json", "could not be created");
         differences.add("table public.\"json\"", "is missing");
-        assert_eq!(differences.check(true).unwrap(), ["table public.json could not be created"]);
+        assert_eq!(
+            differences.check(Accept::Definitions).unwrap(),
+            ["table public.json could not be created"]
+        );
         (0..500).for_each(|number| differences.add(&format!("view v{number}"), "is missing"));
-        assert_eq!(differences.check(true).unwrap().len(), KEPT_MAX);
-        let error = differences.check(false).unwrap_err();
+        assert_eq!(differences.check(Accept::Definitions).unwrap().len(), KEPT_MAX);
+        let error = differences.check(Accept::Nothing).unwrap_err();
         let message = error.to_string();
         assert_eq!(error.code(), RESTORE_DIFFERS);
-        assert!(message.len() < 2_000 && message.contains(" more. To get"), "{message}");
+        assert!(message.len() < 2_000 && message.contains(" more. To continue"), "{message}");
         differences.is_masked = true;
-        let message = differences.check(false).unwrap_err().to_string();
+        let message = differences.check(Accept::Nothing).unwrap_err().to_string();
         assert!(message.len() < 2_000 && message.contains("change the masking rules"), "{message}");
+    }
+
+    #[test]
+    fn accepting_definitions_does_not_accept_rows() {
+        let (mut differences, mut later) = (Differences::default(), Differences::default());
+        differences.add("extension postgis", "could not be created");
+        differences.add("table place", "could not be created");
+        assert_eq!(differences.flag(), "--accept-differences");
+        // The table is already listed, but its lost rows must still count.
+        later.add_rows("table place", "lacks 3 of its rows");
+        differences.append(later);
+        assert_eq!(differences.refused(Accept::Definitions), ["table place lacks 3 of its rows"]);
+        for accept in [Accept::Nothing, Accept::Definitions] {
+            let message = differences.check(accept).unwrap_err().to_string();
+            assert!(message.contains("--accept-row-differences"), "{message}");
+        }
+        assert_eq!(differences.check(Accept::Everything).unwrap().len(), 2);
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::frozen_text::NOT_CHECKED;
 use reeve_proto::v1::MovePhase;
 use sqlx::PgConnection;
@@ -71,12 +72,12 @@ struct Pair {
     target: Relation,
 }
 
-/// Returns report lines that state what was verified. Fails if anything differs, unless `accepts_differences` is set.
+/// Returns report lines that state what was verified. Fails if anything differs, unless `accept` allows it.
 pub(super) async fn run<S: Switch>(
     monitor: &mut Monitor<'_, '_, S>,
     stream: &mut Stream,
     target: &PgConnectOptions,
-    accepts_differences: bool,
+    accept: Accept,
 ) -> Result<Vec<String>, Error> {
     monitor.reporter.set_phase(MovePhase::Comparing);
     let (source, progress) = (monitor.source, monitor.reporter.progress.clone());
@@ -104,18 +105,17 @@ pub(super) async fn run<S: Switch>(
     differences.unchecked.extend(pairs.iter().map(skipped));
 
     let mut proof = Vec::new();
-    match (differences.all(), accepts_differences) {
+    match (differences.all(), differences.refused(accept)) {
         ([], _) => proof.push(format!(
             "at one WAL position, {definitions} definitions and {rows} rows in {} tables match the source",
             listed - pairs.len()
         )),
-        (all, true) => {
-            proof.push(format!("accepted differences: {}", differences::list(all, LIST_BYTES_MAX)))
-        }
-        (all, false) => {
+        (all, []) => proof.push(format!("accepted differences: {}", differences::list(all, LIST_BYTES_MAX))),
+        (_, refused) => {
             let why = format!(
-                "the copy differs from its source: {}. To switch anyway, start again with --accept-differences",
-                differences::list(all, 5 * LIST_BYTES_MAX)
+                "the copy differs from its source: {}. To switch anyway, start again with {}",
+                differences::list(refused, 5 * LIST_BYTES_MAX),
+                differences.flag()
             );
             return Err(Error::permanent(DIFFERS, why));
         }
@@ -215,9 +215,9 @@ async fn pair(
     let mut pairs = Vec::new();
     for source in published(source).await? {
         match of_target.remove(&key(&source.name)) {
-            None => differences.add(&source.label(), "is missing"),
+            None => differences.add_rows(&source.label(), "is missing"),
             Some(target) if !source.columns.iter().all(|column| target.columns.contains(column)) => {
-                differences.add(&source.label(), "has different columns");
+                differences.add_rows(&source.label(), "has different columns");
             }
             Some(mut target) => {
                 if source.is_computed {
@@ -293,9 +293,9 @@ async fn compare_rows(
         };
         if found.count != expected.count {
             let what = format!("has {} rows, but the source has {}", found.count, expected.count);
-            differences.add(&pair.source.label(), what);
+            differences.add_rows(&pair.source.label(), what);
         } else if found != expected {
-            differences.add(&pair.source.label(), "has rows that differ from the source's");
+            differences.add_rows(&pair.source.label(), "has rows that differ from the source's");
         }
         rows += expected.count;
         progress.advance(1);

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::{MovePhase, MoveProgress};
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::Instant;
@@ -50,7 +51,7 @@ pub struct Follow {
     pub max_pause: Option<Duration>,
     /// How long an attempt to switch waits for open transactions.
     pub transaction_wait: Duration,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// Follows the source until the switch, and returns report lines that state what was verified. On success, the source
@@ -164,7 +165,7 @@ impl<S: Switch> Follower<'_, S> {
             }
         };
 
-        let (progress, accepts) = (&self.follow.progress, self.follow.accept_differences);
+        let (progress, accept) = (&self.follow.progress, self.follow.accept_differences);
         self.reporter.set_phase(MovePhase::CatchingUp);
         progress.begin("catching up", 0, "");
         let mut monitor = Monitor::new(source, admin, &mut self.reporter);
@@ -172,10 +173,10 @@ impl<S: Switch> Follower<'_, S> {
         monitor.catch_up(stream, mark).await?;
         let mut proof = match &mut self.compared {
             Some(proof) => proof.clone(),
-            none => none.insert(compare::run(&mut monitor, stream, target, accepts).await?).clone(),
+            none => none.insert(compare::run(&mut monitor, stream, target, accept).await?).clone(),
         };
         progress.begin("following", 0, "");
-        let mut remainder = Remainder::open(source, target, progress, accepts).await?;
+        let mut remainder = Remainder::open(source, target, progress, accept.allows_rows()).await?;
         let Some(switched) = self.attempts.run(&mut monitor, stream, &mut remainder).await? else {
             return Ok(None);
         };

@@ -19,7 +19,7 @@ pub async fn check(source: &Source, order: &PlanMove) -> Result<(), Error> {
     if order.refuses_large_objects && sqlx::query_scalar(HAS_LARGE_OBJECTS).fetch_one(&mut session).await? {
         return refuse(
             "the database has large objects, which the target does not allow for the tenant's channel; remove them with \
-             lo_unlink, or leave them behind with `reeve tenant move --accept-differences`",
+             lo_unlink, or leave them behind with `reeve tenant move --accept-row-differences`",
         );
     }
     if order.extensions.is_empty() {

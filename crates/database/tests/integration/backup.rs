@@ -12,6 +12,7 @@ use reeve_database::mask::Masker;
 use reeve_database::progress::Progress;
 use reeve_database::provision::database_settings;
 use reeve_database::{Capability, Error, Server, provision, roles};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::{LoadDatabase, MaskColumn, MaskRules, MaskTable};
 use reeve_storage::backup::{Contents, Manifest, Parts};
 
@@ -147,7 +148,7 @@ async fn load(
         order: &LoadDatabase::default(),
         row_sets: &[],
         catalog_edits: None,
-        accepts_differences: false,
+        accept: Accept::Nothing,
     };
     let archive = Archive::open(stream::iter([Ok(bytes.clone().into())]).boxed()).await.unwrap();
     let mut differences = Differences::default();

@@ -175,7 +175,7 @@ impl Command {
 
             Command::Restore(order) =>
                 Description::new(RELEASE_0_1, "backup.restore", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
-                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
                     .detail(move || order.point.to_string()),
             Command::UndoRestore(order) =>
@@ -184,24 +184,25 @@ impl Command {
             Command::Clone(order) => {
                 let effect = Effect::Copies(&order.original, Some(order.slug.as_str()));
                 Description::new(RELEASE_0_1, "tenant.clone", on_fleet(CreateTenant), effect)
-                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.point == restore::Point::LatestTime)
                     .detail(move || detail::of_clone(order.slug.as_str(), &order.point, &order.original))
             }
             Command::Undelete(order) =>
                 Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&order.tenant, None))
-                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .accepting(order.accept_differences)
                     .detail(move || detail::of_undelete(&order.tenant)),
             Command::Import(order) =>
                 Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
-                    .since_if(RELEASE_0_2, order.accept_differences || order.create.needs_release_0_2())
+                    .accepting(order.accept_differences)
+                    .since_if(RELEASE_0_2, order.create.needs_release_0_2())
                     .since_if(RELEASE_0_3, order.follow.is_some())
                     .checked_as("tenant.import")
                     .detail(move || order.create.slug.to_string()),
             Command::Recover(order) => {
                 let effect = Effect::Relocates("tenant.recover", Some(&order.to));
                 Description::new(RELEASE_0_1, "tenant.recover", on_tenant(DeleteTenant, &order.tenant), effect)
-                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .accepting(order.accept_differences)
                     .detail(move || format!("from {} to {}", order.from, order.to))
             }
             Command::GiveUp(order) =>
@@ -214,12 +215,13 @@ impl Command {
             Command::Move(order) => {
                 let effect = Effect::Relocates("tenant.move", order.to.as_ref());
                 Description::new(RELEASE_0_1, "tenant.move", on_tenant(ChangeTenant, &order.tenant), effect)
-                    .since_if(RELEASE_0_2, order.accept_differences)
+                    .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || order.measured_bytes.is_some())
                     .detail(move || order.operation.to_string())
             }
             Command::PlanMove(order) =>
                 Description::new(RELEASE_0_3, "tenant.plan_move", on_tenant(ChangeTenant, &order.tenant), Effect::Plain)
+                    .accepting(order.accept_differences)
                     .checked_as("tenant.plan_move")
                     .detail(move || order.operation.to_string()),
             Command::Switch(order) =>
@@ -233,6 +235,7 @@ impl Command {
             Command::MoveBack(order) => {
                 let name = if order.compare_only { "backup.compare" } else { "tenant.move_back" };
                 Description::new(RELEASE_0_2, name, on_tenant(DeleteTenant, &order.tenant), Effect::MovesBack(&order.tenant))
+                    .accepting(order.accept_differences)
                     .detail(move || order.operation.to_string())
             }
             Command::Evacuate(order) => {
@@ -241,6 +244,7 @@ impl Command {
                     evacuation::Plan::Recover(_) => on_fleet(DeleteTenant),
                 };
                 Description::new(RELEASE_0_2, order.plan.action(), requirement, Effect::Evacuates(order))
+                    .accepting(order.accept_differences)
                     .since_if(RELEASE_0_3, order.options.is_some() || !order.measured_bytes.is_empty())
                     .detail(move || order.group.to_string())
             }
@@ -256,6 +260,7 @@ impl Command {
                 let rules = order.mask.as_ref().map(|mask| &mask.rules);
                 let effect = Effect::Copies(&order.clone.original, Some(order.clone.slug.as_str()));
                 Description::new(RELEASE_0_2, name, on_fleet(CreateTenant), effect)
+                    .accepting(order.clone.accept_differences)
                     .since_if(RELEASE_0_3, order.clone.point == restore::Point::LatestTime)
                     .since_if(RELEASE_0_3, rules.is_some_and(|rules| rules.needs_release_0_3()))
                     .implies_if(&["tenant.clone"], rules.is_some_and(|rules| rules.keep_everything()))

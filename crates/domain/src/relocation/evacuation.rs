@@ -13,6 +13,7 @@ use super::online::Options;
 use super::trial;
 use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
+use crate::backup::restore::differences::Accept;
 use crate::backup::restore::{self, Source};
 use crate::backup::{self, RESOURCE_PREFIX};
 use crate::group::MemberStatus;
@@ -71,7 +72,7 @@ pub enum Method {
 #[serde(deny_unknown_fields)]
 pub struct Evacuation {
     pub plan: Plan,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
     pub actor: String,
     pub started: Stamp,
     pub ended: Option<Stamp>,
@@ -130,7 +131,7 @@ pub enum Progress {
 pub struct Start {
     pub group: Name,
     pub plan: Plan,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
     /// The tenants to evacuate. An empty list means all of the group's tenants.
     pub tenants: Vec<TenantId>,
     /// How its tenants are moved. `None`: offline, as before cluster version 11.

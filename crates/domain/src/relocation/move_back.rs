@@ -10,6 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::restore::differences::Accept;
 use crate::backup::restore::{differences, window};
 use crate::backup::{self, Backup, BackupRef, KeptDatabase, Status, policy, take};
 use crate::group;
@@ -33,8 +34,7 @@ pub struct Start {
     pub confirm: String,
     /// Only lists what would be lost.
     pub compare_only: bool,
-    /// Continues even if the loaded database differs from its source.
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// A move back in progress.
@@ -48,7 +48,7 @@ pub struct MoveBack {
     pub data_time: Stamp,
     pub schema_version: u32,
     pub schema_checksum: String,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// The database that a tenant's last move left behind, and the backup that the move took. Returns `None` if either is
@@ -79,9 +79,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         schema_checksum: kept.schema_checksum.clone(),
         accept_differences: order.accept_differences,
     };
-    if task.accept_differences {
-        differences::check_supported(state, &task.to)?;
-    }
+    differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);
     // Load the backup before `create_database`, because undoing that step drops the kept database. If the backup is
     // damaged, the load then fails early, and the kept database survives.

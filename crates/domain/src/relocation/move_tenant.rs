@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::online::switch::{self, Closed};
 use super::online::{Online, Options, loadable, plan, supervise};
+use crate::backup::restore::differences::Accept;
 use crate::backup::restore::{differences, window};
 use crate::backup::take::Take;
 use crate::backup::{self, BackupRef, KeptDatabase, policy};
@@ -36,9 +37,8 @@ pub struct Start {
     /// The name of the target group, or of a region if no group has that name. `None`: the tenant's current region.
     pub to: Option<Name>,
     pub turn: SchedulingOptions,
-    /// Continues even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
     /// `None`: an offline move, as before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
@@ -55,9 +55,8 @@ pub struct Move {
     pub to: Name,
     /// The backup of the source that is taken after its last write. A move back loads this backup.
     pub take: Take,
-    /// Continues even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
     /// Set if the move was started with `Start::options`, even if the move is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub online: Option<Box<Online>>,
@@ -73,12 +72,14 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         accept_differences: order.accept_differences,
         online: None,
     };
-    if task.accept_differences {
-        differences::check_supported(state, &task.to)?;
-    }
+    differences::check_supported(state, &task.to, task.accept_differences)?;
     if let Some(options) = order.options {
         let mut online = plan::begin(state, &order, options, &task.from, &task.to)?;
         if !online.is_offline() {
+            // The source's agent compares the copy before the switch.
+            if task.accept_differences == Accept::Definitions {
+                differences::check_supported(state, &task.from, Accept::Definitions)?;
+            }
             let mut first = task.take.clone();
             first.backup.id = BackupId::second_of(&order.operation);
             online.first = Some(first);

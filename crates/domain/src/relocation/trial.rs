@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::restore::differences;
+use crate::backup::restore::differences::{self, Accept};
 use crate::backup::take::{self, Take};
 use crate::backup::{self, BackupRef};
 use crate::ids::{OperationId, Stamp, TenantId};
@@ -22,7 +22,7 @@ use crate::values::Name;
 pub struct TrialLoad {
     pub to: Name,
     pub take: Take,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// Starts a trial load.
@@ -30,14 +30,12 @@ pub(super) struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
     pub to: Name,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
     let tenant = state.tenant(&order.tenant)?;
-    if order.accept_differences {
-        differences::check_supported(state, &order.to)?;
-    }
+    differences::check_supported(state, &order.to, order.accept_differences)?;
     let target = Executor::PrimaryOf(order.to.clone());
     let new = NewTask {
         task: Task::TrialLoad(TrialLoad {

@@ -3,6 +3,7 @@
 use reeve_domain::audit;
 use reeve_domain::audit::checkpoint::{self, Lock};
 use reeve_domain::audit::store::reports;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::backup::{self, policy};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked, Passed};
@@ -150,7 +151,7 @@ fn every_copy_is_listed_and_must_be_in_an_allowed_region() {
         point: Point::Latest,
         slug: Slug::parse("copy").unwrap(),
         identity: identity(20),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     let cloned = world.say(Command::Backup(backup::Command::Clone(Box::new(clone))));
     let mut record = audit::decode(&cloned.record.unwrap().canonical).unwrap();

@@ -26,6 +26,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use reeve_client::tunnel::Tunnel;
 use reeve_client::v1;
+use reeve_domain::backup::restore::differences::Accept;
 
 pub use self::closing::Closer;
 pub use self::copy::Run;
@@ -45,7 +46,7 @@ pub struct Options {
     pub transaction_wait: Option<Duration>,
     /// The import gives up if its slot makes the source retain more than this many bytes of WAL.
     pub max_retained_wal: u64,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// Work that the caller does for the import.

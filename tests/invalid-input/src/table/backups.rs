@@ -136,7 +136,10 @@ fn of_a_group() -> [RpcSpec; 5] {
         unknown(
             "BackupService/DrainGroup",
             json!({}),
-            all([vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY)], move_options()]),
+            all([
+                vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY), ("accept_row_differences", ANY)],
+                move_options(),
+            ]),
         ),
         unknown(
             "BackupService/UpgradeGroup",
@@ -149,6 +152,7 @@ fn of_a_group() -> [RpcSpec; 5] {
                     ("wave_size", COUNT),
                     ("trial_only", ANY),
                     ("accept_differences", ANY),
+                    ("accept_row_differences", ANY),
                 ],
                 move_options(),
             ]),
@@ -164,6 +168,7 @@ fn of_a_group() -> [RpcSpec; 5] {
                 ("time", FieldKind::Length(is_time)),
                 ("logical", ANY),
                 ("accept_differences", ANY),
+                ("accept_row_differences", ANY),
                 ("from_backups", ANY),
                 CONFIRM,
             ],
@@ -194,13 +199,18 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             ("source.latest_time", FieldKind::Unread),
             ("source.time", FieldKind::OnlyBad(&FieldKind::Length(is_time))),
             ("accept_differences", ANY),
+            ("accept_row_differences", ANY),
         ]
     };
     let latest = json!({"backup": "latest"});
     vec![
         unknown("BackupService/CreateBackup", json!({}), Vec::new()),
         unknown("BackupService/ExportTenant", json!({}), Vec::new()),
-        unknown("BackupService/UndeleteTenant", json!({}), vec![("accept_differences", ANY)]),
+        unknown(
+            "BackupService/UndeleteTenant",
+            json!({}),
+            vec![("accept_differences", ANY), ("accept_row_differences", ANY)],
+        ),
         unknown("BackupService/SetLegalHold", json!({"hold": true}), vec![("hold", ANY), ("reason", REASON)]),
         unknown("BackupService/VerifyBackup", json!({}), vec![("backup", EMPTY_OR_NOT), ("drill", ANY)]),
         confirmed(
@@ -216,7 +226,12 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             "BackupService/MoveTenant",
             json!({}),
             all([
-                vec![("to", EMPTY_OR_NOT), ("accept_differences", ANY), ("plan", ANY)],
+                vec![
+                    ("to", EMPTY_OR_NOT),
+                    ("accept_differences", ANY),
+                    ("accept_row_differences", ANY),
+                    ("plan", ANY),
+                ],
                 scheduling(),
                 move_options(),
             ]),
@@ -235,6 +250,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
                 ("to_group", NEVER),
                 ("from_backup", ANY),
                 ("accept_differences", ANY),
+                ("accept_row_differences", ANY),
             ],
         ),
         confirmed(
@@ -247,7 +263,7 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             "BackupService/MoveTenantBack",
             json!({}),
             Reason::WrongState,
-            vec![("compare_only", ANY), ("accept_differences", ANY)],
+            vec![("compare_only", ANY), ("accept_differences", ANY), ("accept_row_differences", ANY)],
         ),
         confirmed("BackupService/UndoRestore", json!({}), Reason::WrongState, scheduling()),
         confirmed("BackupService/DiscardReplaced", json!({}), Reason::WrongState, Vec::new()),

@@ -35,6 +35,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         ("source.latest_time", FieldKind::Unread),
         ("source.time", FieldKind::OnlyBad(&FieldKind::Length(backups::is_time))),
         ("accept_differences", ANY),
+        ("accept_row_differences", ANY),
     ];
     vec![
         unknown(

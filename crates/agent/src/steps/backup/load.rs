@@ -14,6 +14,7 @@ use reeve_database::backup::{bad_order, compare, contents, verify};
 use reeve_database::identifiers::tenants_own;
 use reeve_database::schema::ledger::Ledger;
 use reeve_database::schema::{audited_tables, baseline, privileges};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::frozen_text::{ACCEPTED, NOT_CHECKED};
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -96,7 +97,7 @@ async fn load_into(
         // The backup also stores the contents of generated columns and materialized views. Ignore them when masking,
         // because they were computed from unmasked values.
         row_sets: recorded.filter(|_| masker.is_none()).map_or(&[], |recorded| &recorded.rows),
-        accepts_differences: order.accept_differences,
+        accept: accept(order),
     };
     let mut differences = Differences::default();
     differences.is_masked = masker.is_some();
@@ -122,7 +123,7 @@ async fn load_into(
     for difference in differences.all() {
         warn!(database = side.name(), difference, "a loaded database differs from its source");
     }
-    loaded.differences = differences.check(order.accept_differences)?;
+    loaded.differences = differences.check(accept(order))?;
     check_isolation(context, side).await?;
     side.mark_ready().await?;
     let mut proof = proof(loaded, &compared, indexes, &differences);
@@ -132,6 +133,10 @@ async fn load_into(
     let mut warnings = manifest.map(|manifest| manifest.warnings).unwrap_or_default();
     warnings.extend(differences.refreshed);
     Ok(proof.with_warnings(&warnings))
+}
+
+fn accept(order: &LoadDatabase) -> Accept {
+    Accept::new(order.accept_definition_differences, order.accept_differences)
 }
 
 /// Grants the privileges that the tenant's logins need. For an uploaded dump, also records the schema version.
@@ -155,7 +160,7 @@ async fn prepare_for_use(
     }
     // Check the differences before recording the schema version. If the migration history table is missing, this
     // check gives the more useful error.
-    differences.check(order.accept_differences)?;
+    differences.check(accept(order))?;
     let channel = channel(context).await?;
     baseline::record(session, &channel, order).await?;
     let grants =
@@ -167,7 +172,7 @@ async fn prepare_for_use(
     };
     grants.apply(of_files, tenant, &channel.setup, session, differences).await?;
     match privileges::check_policies(session, tenant.as_str(), &channel.setup).await {
-        Err(error) if error.is_permanent() && order.accept_differences => {
+        Err(error) if error.is_permanent() && accept(order).allows_definitions() => {
             differences.add("a table", format!("cannot be read: {error}"));
             Ok(())
         }

@@ -17,6 +17,7 @@ use reeve_database::online::source::Source;
 use reeve_database::online::switch::{Permission, Switch};
 use reeve_database::online::{closing, login};
 use reeve_database::roles::migrator;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_host::TlsFiles;
 use reeve_host::failpoint::{self, Failpoint};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
@@ -97,7 +98,7 @@ async fn follow_target(
             progress: context.progress.clone(),
             max_pause: order.max_pause.as_ref().and_then(length),
             transaction_wait: order.transaction_wait.as_ref().and_then(length).unwrap_or_default(),
-            accept_differences: order.accept_differences,
+            accept_differences: Accept::new(order.accept_definition_differences, order.accept_differences),
         };
         let lines = tokio::select! {
             biased;

@@ -206,8 +206,8 @@ pub(super) const CODES: &[Row] = &[
          constraint no longer holds, or a definition or a row hash differs. It was dropped, and no \
          database was replaced.",
         "The message names the differences, and PostgreSQL's log has the details. Correct them in the source \
-         or, for a masked copy, in the masking rules. Or repeat the command with `--accept-differences` to \
-         get everything else.",
+         or, for a masked copy, in the masking rules. To get everything else, repeat the command with \
+         `--accept-differences`, or with `--accept-row-differences` if rows differ.",
     ),
     (
         "MASK_RULES",
@@ -492,7 +492,8 @@ pub(super) const CODES: &[Row] = &[
         "COPY_DIFFERS",
         "The copy of an online move or import differs from its source. The tenant keeps serving from its \
          source.",
-        "The message names the objects. Correct them and start again, copy offline, or add `--accept-differences`.",
+        "The message names the objects. Correct them and start again, copy offline, or add the flag that the message \
+         names: `--accept-differences` or `--accept-row-differences`.",
     ),
     (
         "TABLE_LOCKED",

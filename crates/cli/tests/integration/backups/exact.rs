@@ -160,12 +160,18 @@ async fn differences_are_named(app: &Channel<'_>) -> Result<()> {
     app.sql("dalat", "INSERT INTO public.reference VALUES (21)").await?;
     let (restore, count) =
         ("restore dalat --backup latest --confirm dalat", "SELECT count(*) FROM public.reference");
-    let output =
-        app.expect(restore, 8, &[&DIFFERENCES[..], &["RESTORE_DIFFERS", "--accept-differences"]].concat())?;
+    let output = app.expect(
+        restore,
+        8,
+        &[&DIFFERENCES[..], &["RESTORE_DIFFERS", "--accept-row-differences"]].concat(),
+    )?;
     ensure!(!output.contains(NAME), "the error quotes a row");
+    let only_rows = [DIFFERENCES[3], "--accept-row-differences"];
+    let output = app.expect(&format!("{restore} --accept-differences"), 8, &only_rows)?;
+    ensure!(!output.contains(DIFFERENCES[0]), "the error names an accepted difference: {output}");
     app.expect_sql("dalat", count, "21").await?;
 
-    app.expect(&format!("{restore} --accept-differences"), 0, &["accepted differences"])?;
+    app.expect(&format!("{restore} --accept-row-differences"), 0, &["accepted differences"])?;
     app.expect_sql("dalat", count, "19").await?;
     // The dump role may not query this materialized view, so the restore refreshed it instead of copying its rows.
     app.expect_sql("dalat", "SELECT count(*) FROM public.names", "2").await?;

@@ -50,7 +50,7 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
         )?;
         sqlx::query("SELECT lo_create(0)").execute(&app.pool(slug).await?).await?;
     }
-    let found = ["the database has large objects", "lo_unlink", "--accept-differences"];
+    let found = ["the database has large objects", "lo_unlink", "--accept-row-differences"];
     for flags in ["", " --offline"] {
         let command = format!("tenant move hue --to {OWN_GROUP}{flags}");
         app.expect(&format!("{command} --dry-run"), 4, &found)?;
@@ -65,7 +65,7 @@ async fn a_move_reports_unsupported_objects_before_the_dump() -> Result<()> {
     })
     .await?;
 
-    let accepting = format!("tenant move hue --to {OWN_GROUP} --accept-differences");
+    let accepting = format!("tenant move hue --to {OWN_GROUP} --accept-row-differences");
     let shown = app.expect(&format!("{accepting} --dry-run"), 0, &["nothing was changed"])?;
     for word in ["running", "waits for", " b_"] {
         ensure!(!shown.contains(word), "{shown}");

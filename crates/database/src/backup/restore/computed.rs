@@ -136,7 +136,7 @@ impl<'a> Computed<'a> {
         let (database, schema) = (self.side.name(), quoted(self.side.name()));
         for (oid, name) in &self.views {
             if let Some(rejection) = attempt(loader, format!("REFRESH MATERIALIZED VIEW {name}")).await? {
-                differences.add(&label(name, true), format!("could not be filled: {rejection}"));
+                differences.add_rows(&label(name, true), format!("could not be filled: {rejection}"));
             }
             let statements = self.edits.unstage_view(&schema, *oid);
             self.server.in_one_transaction(database, &statements).await?;

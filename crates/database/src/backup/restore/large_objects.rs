@@ -41,7 +41,7 @@ pub(super) async fn load(
             let write = sqlx::query(write).bind(i64::from(oid)).bind(offset).bind(&data);
             if let Err(error) = write.execute(&mut session).await {
                 let what = format!("could not be loaded: {}", Rejection::of(error, "")?);
-                differences.add(&format!("large object {oid}"), what);
+                differences.add_rows(&format!("large object {oid}"), what);
             }
             offset += data.len() as i64;
             data.clear();

@@ -16,6 +16,7 @@ pub mod session;
 use std::collections::{BTreeMap, BTreeSet};
 
 use reeve_domain::TenantId;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_proto::v1::LoadDatabase;
 use reeve_schema::{Action, Setup, applied};
 use reeve_storage::backup::RowSet;
@@ -75,7 +76,7 @@ pub struct Restore<'a> {
     /// Lets the restore write the backup's values into generated columns and materialized views. With `None`, those
     /// values are recomputed, and the comparison reports any that differ.
     pub catalog_edits: Option<&'a CatalogEdits>,
-    pub accepts_differences: bool,
+    pub accept: Accept,
 }
 
 /// The result of a restore. It includes the statements that the caller must run before and after `ANALYZE`.
@@ -162,8 +163,10 @@ impl Restore<'_> {
             failed = retry(session, failed).await?;
         } else {
             for refresh in refreshes {
-                differences
-                    .add(&refresh.object, "was left empty, because a row-level security policy is missing");
+                differences.add_rows(
+                    &refresh.object,
+                    "was left empty, because a row-level security policy is missing",
+                );
             }
         }
         failed.extend(failed_policies);
@@ -237,7 +240,8 @@ impl Restore<'_> {
                     let created =
                         extensions::create_if_privileged(self.server, database, tenant, allowed, extension);
                     if let Err(error) = created.await {
-                        self.go_on_without(&plan::object(entry), error, differences)?;
+                        let what = go_on_without(error, self.accept.allows_definitions())?;
+                        differences.add(&plan::object(entry), what);
                         continue;
                     }
                 }
@@ -248,16 +252,6 @@ impl Restore<'_> {
                 }
             }
         }
-        Ok(())
-    }
-
-    /// Records a permanent error as a difference if the operator accepts differences. Otherwise returns the error, so
-    /// that the restore fails at once instead of after a long load.
-    fn go_on_without(&self, object: &str, error: Error, differences: &mut Differences) -> Result<(), Error> {
-        if !(self.accepts_differences && error.is_permanent()) {
-            return Err(error);
-        }
-        differences.add(object, format!("could not be created: {error}"));
         Ok(())
     }
 
@@ -274,8 +268,9 @@ impl Restore<'_> {
             script.masking.is_none() && large_objects::are_allowed(&mut sessions[0]).await?;
         if !allows_large_objects && script.entries.iter().any(|entry| entry.kind.starts_with("BLOB")) {
             let why = "the dump has large objects, which the tenant's channel does not allow; allow \
-                       them with `reeve schema push --large-objects`";
-            self.go_on_without("large objects", Error::permanent("LOAD_FAILED", why), differences)?;
+                       them with `reeve schema push --large-objects`, or leave them out with --accept-row-differences";
+            let what = go_on_without(Error::permanent("LOAD_FAILED", why), self.accept.allows_rows())?;
+            differences.add_rows("large objects", what);
         }
         let (computed, tables) = match self.catalog_edits {
             Some(edits) => Some(Computed::prepare(self.server, self.side, edits, self.row_sets).await?),
@@ -397,6 +392,15 @@ impl Script {
             failed.extend(rejection.map(|rejection| (job, rejection)));
         }
         retry(session, failed).await
+    }
+}
+
+/// Describes a permanent error as a difference, if the operator accepts that difference. Otherwise returns the error, so
+/// that the restore fails at once instead of after a long load.
+fn go_on_without(error: Error, is_accepted: bool) -> Result<String, Error> {
+    match is_accepted && error.is_permanent() {
+        true => Ok(format!("could not be created: {error}")),
+        false => Err(error),
     }
 }
 

@@ -91,7 +91,7 @@ impl Rows<'_> {
         )?;
         for target in self.targets.values() {
             if let Some((count, rejection)) = target.lost.lock().take() {
-                differences.add(&target.object, format!("lacks {count} of its rows: {rejection}"));
+                differences.add_rows(&target.object, format!("lacks {count} of its rows: {rejection}"));
                 if let Some(plan) = self.masking {
                     plan.subtract_rejected(count as u64);
                 }

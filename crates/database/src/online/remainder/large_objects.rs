@@ -45,12 +45,12 @@ pub(super) struct LargeObjects {
     /// The quoted name of the group role that all of the tenant's logins belong to. `None` if the target does not
     /// allow the tenant to have large objects.
     owner: Option<String>,
-    accepts_differences: bool,
+    accepts_lost_rows: bool,
     left_out: usize,
 }
 
 impl LargeObjects {
-    pub(super) async fn open(sides: &mut Sides, accepts_differences: bool) -> Result<LargeObjects, Error> {
+    pub(super) async fn open(sides: &mut Sides, accepts_lost_rows: bool) -> Result<LargeObjects, Error> {
         let sees_pages = sqlx::query_scalar("SELECT has_table_privilege('pg_largeobject', 'SELECT')");
         let sees_pages: bool = sees_pages.fetch_one(&mut sides.source).await?;
         let owner = "SELECT quote_ident(left(current_database(), 14)) WHERE has_function_privilege('lo_create(oid)', 'EXECUTE')";
@@ -59,7 +59,7 @@ impl LargeObjects {
             of_target: ids.into_iter().map(|id| (id, None)).collect(),
             versions: if sees_pages { VERSIONS } else { HASHES },
             owner: sqlx::query_scalar(owner).fetch_optional(&mut sides.target).await?,
-            accepts_differences,
+            accepts_lost_rows,
             left_out: 0,
         })
     }
@@ -98,7 +98,7 @@ impl LargeObjects {
                     sides.progress.keep_alive();
                 }
             }
-            None if ids.is_empty() || self.accepts_differences => self.left_out = ids.len(),
+            None if ids.is_empty() || self.accepts_lost_rows => self.left_out = ids.len(),
             None => {
                 let why = "the tenant's channel does not allow them; push the channel with --large-objects, and start again";
                 return Err(Error::permanent(DIFFERS, why));

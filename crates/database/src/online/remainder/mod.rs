@@ -42,12 +42,12 @@ struct Sides {
 
 impl Remainder {
     /// Opens the sessions, and lists the relations to copy. A relation that the target lacks is an error, unless
-    /// `accepts_differences` is set. In that case it is skipped, and the comparison has already reported it.
+    /// `accepts_lost_rows` is set. In that case it is skipped, and the comparison has already reported it.
     pub(super) async fn open(
         source: &Source,
         target: &PgConnectOptions,
         progress: &Progress,
-        accepts_differences: bool,
+        accepts_lost_rows: bool,
     ) -> Result<Remainder, Error> {
         let mut sides = Sides {
             source: compare::reader(source).await?,
@@ -66,15 +66,20 @@ impl Remainder {
             let found = BTreeSet::from_iter(found.iter().map(Table::quoted));
             missing.extend(wanted.extract_if(.., |table| !found.contains(&table.quoted())));
         }
-        if let Some(table) = missing.first().filter(|_| !accepts_differences) {
-            return Err(Error::permanent(DIFFERS, format!("the copy lacks {table}")));
+        if let Some(table) = missing.first().filter(|_| !accepts_lost_rows) {
+            return Err(Error::permanent(
+                DIFFERS,
+                format!(
+                    "the copy lacks {table}. To switch anyway, start again with --accept-row-differences"
+                ),
+            ));
         }
         // Copy the oldest views first, because a view that is refreshed on the target may select from an older view.
         tables.views.sort_by_key(|view| view.oid);
         let unchecked =
             BTreeSet::from_iter(missing.iter().map(|table| format!("{table}, which the copy lacks")));
         Ok(Remainder {
-            large_objects: LargeObjects::open(&mut sides, accepts_differences).await?,
+            large_objects: LargeObjects::open(&mut sides, accepts_lost_rows).await?,
             unchecked,
             views: BTreeMap::new(),
             sides,

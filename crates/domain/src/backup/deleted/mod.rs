@@ -10,6 +10,7 @@ use super::restore::{self, Purpose, Source};
 use super::take::Take;
 use super::{BackupRef, Catalog, Kind, policy, verify};
 use crate::access::role::Scope;
+use crate::backup::restore::differences::Accept;
 use crate::backup::wal_archive::deleted_tenants;
 use crate::cluster::version;
 use crate::ids::{OperationId, Stamp, TenantId};
@@ -277,9 +278,8 @@ impl Workflow for FinalBackup {
 pub struct Undelete {
     pub tenant: TenantId,
     pub identity: Identity,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
 }
 
 pub(super) fn undelete(

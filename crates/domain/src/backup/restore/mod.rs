@@ -18,6 +18,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use self::differences::Accept;
 use super::deleted::{self, Identity, Profile};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
@@ -113,9 +114,8 @@ pub struct Restore {
     pub source: Source,
     pub purpose: Purpose,
     pub loaded: Option<Loaded>,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<Box<Masking>>,
     /// Set for an import whose client applies the source's changes after the dump.
@@ -148,9 +148,8 @@ pub struct Replace {
     /// The tenant's slug, typed as confirmation.
     pub confirm: String,
     pub turn: SchedulingOptions,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
 }
 
 /// Swaps the most recently replaced database back in. The current database is then kept as a replaced database.
@@ -172,9 +171,8 @@ pub struct CloneTenant {
     pub point: Point,
     pub slug: Slug,
     pub identity: Identity,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
 }
 
 /// Creates a tenant from a dump.
@@ -184,9 +182,8 @@ pub struct Import {
     pub create: Create,
     /// `None`: the version is read from the dump's migration history.
     pub schema_version: Option<u32>,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
     /// Set if the client applies the source's changes after the dump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<SwitchMode>,
@@ -202,9 +199,8 @@ pub struct Recover {
     pub to: Name,
     /// Use the last verified backup, even if the lost group has a WAL archive.
     pub from_backup: bool,
-    /// Continue even if the loaded database differs from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
 }
 
 pub(super) fn replace(state: &mut State, at: Stamp, actor: &str, order: Replace) -> Result<Change, Refusal> {
@@ -410,10 +406,17 @@ impl Source {
 
 impl Restore {
     pub(super) fn new(source: Source, purpose: Purpose) -> Restore {
-        Restore { source, purpose, loaded: None, accept_differences: false, masking: None, follow: None }
+        Restore {
+            source,
+            purpose,
+            loaded: None,
+            accept_differences: Accept::Nothing,
+            masking: None,
+            follow: None,
+        }
     }
 
-    pub(super) fn accepting(self, accept_differences: bool) -> Restore {
+    pub(super) fn accepting(self, accept_differences: Accept) -> Restore {
         Restore { accept_differences, ..self }
     }
 
@@ -454,9 +457,11 @@ impl Restore {
             features::require(state, group, Feature::OnlineMovesIn, "import.follow")?;
         }
         self.check_encryption(state, state.tenant(&tenant)?)?;
-        if self.accept_differences {
-            differences::check_supported(state, &state.tenant(&tenant)?.placement.group)?;
-        }
+        differences::check_supported(
+            state,
+            &state.tenant(&tenant)?.placement.group,
+            self.accept_differences,
+        )?;
         if self.masking.is_some() {
             self.check_can_mask(state, &tenant)?;
         }

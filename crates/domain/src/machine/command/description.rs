@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::access::role::{Action, Role};
+use crate::backup::restore::differences::Accept;
 use crate::backup::store;
+use crate::cluster::version::{RELEASE_0_2, RELEASE_0_4};
 use crate::ids::{ApprovalId, MaintenanceId, NodeId, OperationId, StreamId, TenantId};
 use crate::relocation::evacuation;
 use crate::schema::Push;
@@ -53,6 +55,12 @@ impl<'a> Description<'a> {
             self.since = self.since.max(version);
         }
         self
+    }
+
+    /// Raises the version to the first one that can store `accept`.
+    pub(crate) fn accepting(self, accept: Accept) -> Self {
+        self.since_if(RELEASE_0_2, accept == Accept::Everything)
+            .since_if(RELEASE_0_4, accept == Accept::Definitions)
     }
 
     /// Sets the text that precedes the caller's reason in the audit record.

@@ -21,19 +21,20 @@ pub struct Limits {
     pub extensions: Vec<String>,
 }
 
-/// The limits for a move, or for the planning of a move. A move that accepts differences has no limits, because it
-/// skips the objects that cannot be loaded.
+/// The limits for a move, or for the planning of a move. A move skips the objects that cannot be loaded if it
+/// accepts the difference. Such objects are not limited.
 pub fn limits(state: &State, operation: &Operation) -> Limits {
-    let to = match operation.task.as_deref() {
-        Some(Task::Move(task)) if !task.accept_differences => &task.to,
-        Some(Task::PlanMove(task)) if !task.accept_differences => &task.to,
+    let (to, accept) = match operation.task.as_deref() {
+        Some(Task::Move(task)) => (&task.to, task.accept_differences),
+        Some(Task::PlanMove(task)) => (&task.to, task.accept_differences),
         _ => return Limits::default(),
     };
     let own = state.groups.get(to).filter(|_| !state.is_external(to));
     let software = own.and_then(|group| group.primary_member()?.facts.software.as_ref());
-    let software = software.filter(|software| software.extensions.len() < EXTENSIONS_MAX);
+    let software =
+        software.filter(|software| accept.is_nothing() && software.extensions.len() < EXTENSIONS_MAX);
     Limits {
-        refuses_large_objects: refuses_large_objects(state, &operation.tenant, to),
+        refuses_large_objects: !accept.allows_rows() && refuses_large_objects(state, &operation.tenant, to),
         extensions: software.map_or_else(Vec::new, |software| software.extensions.keys().cloned().collect()),
     }
 }
@@ -45,7 +46,7 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
         && task.online.is_some()
-        && !task.accept_differences
+        && !task.accept_differences.allows_rows()
         && features::lacks(state, &task.from, Feature::LargeObjects)
         && refuses_large_objects(state, tenant, &task.to)
         && members.all(|member| supports(member, Goal::PlanMove))

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Online, Options, SwitchMode};
+use crate::backup::restore::differences::Accept;
 use crate::cluster::version::RELEASE_0_3;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
@@ -51,8 +52,8 @@ pub struct PlanMove {
     pub to: Name,
     pub online: Box<Online>,
     /// Whether the planned move would continue even if the loaded database differed from its source.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_differences: bool,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
 }
 
 /// The reason why a move is not possible with the requested options.

@@ -143,6 +143,7 @@ impl Order {
                     .detail(move || format!("{}: {}", order.push.channel, order.push.summary())),
             Order::TryImport(order) =>
                 Description::new(RELEASE_0_3, "schema.try", on_fleet(CreateTenant), Effect::TriesImport(&order.create))
+                    .accepting(order.load.accept_differences)
                     .checked_as("schema.try")
                     .detail(move || format!("{}: an import", order.create.channel)),
             Order::DeleteChannel(_) =>

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::restore::differences::Accept;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::task::{self, NewTask, Task, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation};
@@ -49,7 +50,7 @@ pub struct TryImport {
 pub struct Load {
     /// `None`: the version is read from the dump's migration history.
     pub schema_version: Option<u32>,
-    pub accept_differences: bool,
+    pub accept_differences: Accept,
 }
 
 /// The task of the operation.

@@ -1,5 +1,6 @@
 //! The settings of an imported database, and channels that allow large objects.
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{self, deleted};
 use reeve_domain::cluster::version;
@@ -27,7 +28,7 @@ fn with_settings(world: &TestCluster) -> Create {
 fn import(world: &TestCluster) -> backup::Command {
     backup::Command::Import(Box::new(Import {
         follow: None,
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         create: with_settings(world),
         schema_version: None,
     }))
@@ -96,7 +97,7 @@ fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
         backup::Command::Move(move_tenant::Start {
             options: None,
             measured_bytes: None,
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
             tenant: tenant(7),
             operation,
             to: None,
@@ -107,7 +108,7 @@ fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
 
     world.back_up(7);
     let clone = CloneTenant {
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         original: tenant(7),
         point: Point::Latest,
         slug: Slug::parse("copy").unwrap(),
@@ -117,7 +118,8 @@ fn clones_and_undeleted_tenants_keep_the_settings_and_old_agents_are_refused() {
     assert_eq!(world.finish(&OperationId::from_random(8)), Status::Done);
     let delete = world.start_delete(7, false).unwrap();
     assert_eq!(world.finish(&delete), Status::Done);
-    let undelete = deleted::Undelete { accept_differences: false, tenant: tenant(7), identity: identity(9) };
+    let undelete =
+        deleted::Undelete { accept_differences: Accept::Nothing, tenant: tenant(7), identity: identity(9) };
     world.backup(backup::Command::Undelete(Box::new(undelete))).unwrap();
     let found: Vec<_> = world.state.database_settings.iter().collect();
     assert_eq!(found, [(&tenant(8), &settings), (&tenant(9), &settings)]);

@@ -1,5 +1,6 @@
 //! Accepting differences between a loaded database and its source.
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Replace, differences};
 use reeve_domain::cluster::version;
 use reeve_domain::group::ReportMember;
@@ -10,10 +11,14 @@ use super::fixture::*;
 use crate::fixture::{TestCluster, name};
 
 pub fn announce_capability(world: &mut TestCluster, agent: &str) {
+    announce(world, agent, differences::CAPABILITY);
+}
+
+fn announce(world: &mut TestCluster, agent: &str, capability: &str) {
     let agent = name(agent);
     let members = &world.state.group_of_agent(&agent).unwrap().members;
     let mut facts = members.iter().find(|m| m.name == agent).unwrap().facts.clone();
-    facts.steps.insert(differences::CAPABILITY.to_owned());
+    facts.steps.insert(capability.to_owned());
     world.say(Command::ReportMember(ReportMember { agent, facts })).outcome.unwrap();
 }
 
@@ -24,7 +29,7 @@ pub fn restore_accepting(number: u64, slug: &str, operation: OperationId) -> bac
         point: Point::Latest,
         confirm: slug.into(),
         turn: Default::default(),
-        accept_differences: true,
+        accept_differences: Accept::Everything,
     })
 }
 
@@ -82,7 +87,35 @@ fn accepting_differences_needs_version_10_and_an_agent_that_supports_it() {
     let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
         panic!("not a restore");
     };
-    assert!(restore.accept_differences);
+    assert_eq!(restore.accept_differences, Accept::Everything);
     assert_eq!(restore.loaded.as_ref().unwrap().differences.len(), 1);
     assert_eq!(world.finish(&operation), Status::Done);
+}
+
+#[test]
+fn accepting_only_definitions_needs_version_12_and_an_agent_that_still_refuses_rows() {
+    let mut world = cluster();
+    world.state.cluster.version = version::RELEASE_0_4;
+    world.back_up(1);
+    let accepting = |operation: OperationId| {
+        backup::Command::Restore(Replace {
+            tenant: tenant(1),
+            operation,
+            point: Point::Latest,
+            confirm: "cho-ray".into(),
+            turn: Default::default(),
+            accept_differences: Accept::Definitions,
+        })
+    };
+    let command = Command::Backup(accepting(OperationId::from_random(99)));
+    assert_eq!(version::since(&command), version::RELEASE_0_4);
+    announce_capability(&mut world, "vn-1");
+    assert_refused(world.start(accepting), "upgrade agent vn-1");
+
+    announce(&mut world, "vn-1", differences::DEFINITIONS_CAPABILITY);
+    let operation = world.start(accepting).unwrap();
+    let Some(Task::Restore(restore)) = world.op(&operation).task.as_deref() else {
+        panic!("not a restore");
+    };
+    assert_eq!(restore.accept_differences, Accept::Definitions);
 }

@@ -1,6 +1,7 @@
 //! A cluster with backup stores and simulated agents. Each test chooses which step outcomes the agents report.
 
 use reeve_domain::backup::deleted::{Identity, Undelete};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Loaded, Point, Replace, Undo};
 use reeve_domain::backup::take::{Create, Taken};
 use reeve_domain::backup::{self, Catalog, policy, schedule, store, verify};
@@ -146,7 +147,7 @@ impl TestCluster {
                 point,
                 confirm,
                 turn: Default::default(),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })
         })
     }
@@ -187,7 +188,8 @@ impl TestCluster {
     }
 
     pub fn start_undelete(&mut self, former: u64, new: u64) -> Result<OperationId, Refusal> {
-        let order = Undelete { tenant: tenant(former), identity: identity(new), accept_differences: false };
+        let order =
+            Undelete { tenant: tenant(former), identity: identity(new), accept_differences: Accept::Nothing };
         self.backup(backup::Command::Undelete(Box::new(order)))?;
         Ok(OperationId::from_random(new))
     }

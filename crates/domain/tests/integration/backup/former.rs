@@ -1,6 +1,7 @@
 //! Restoring a deleted or undeleted tenant to a time before its deletion.
 
 use reeve_domain::backup::deleted::{self, give_up};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, window};
 use reeve_domain::backup::{self, Kind};
 use reeve_domain::cluster::version;
@@ -28,7 +29,7 @@ fn after_a_deletion(cluster_version: u32, skip_backup: bool) -> (TestCluster, u6
 
 fn copy(world: &mut TestCluster, original: u64, time: u64, new: u64) -> Result<OperationId, Refusal> {
     world.backup(backup::Command::Clone(Box::new(CloneTenant {
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         original: tenant(original),
         point: at(time),
         slug: Slug::parse(&format!("copy-{new}")).unwrap(),

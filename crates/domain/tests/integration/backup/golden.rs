@@ -1,6 +1,7 @@
 //! Sample backup commands and states, which are compared with the golden files.
 
 use reeve_domain::backup::deleted::{self, give_up};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
@@ -127,7 +128,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 point: Point::Time(1_000_001),
                 confirm: confirm(),
                 turn: scheduling,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             }),
         ),
         (
@@ -146,7 +147,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 point: Point::Backup(backup),
                 slug: Slug::parse("copy").unwrap(),
                 identity: identity(7),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })),
         ),
         (
@@ -154,7 +155,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Undelete(Box::new(deleted::Undelete {
                 tenant: tenant(),
                 identity: identity(7),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })),
         ),
         (
@@ -163,7 +164,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 follow: None,
                 create: world.order(7, "hue", "vn", None),
                 schema_version: Some(3),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })),
         ),
         (
@@ -174,7 +175,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 from: name("vn-1"),
                 to: name("vn-2"),
                 from_backup: true,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             }),
         ),
         ("Backup.Export", Backup::Export(export::Start { tenant: tenant(), operation: operation() })),
@@ -187,7 +188,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 to: Some(name("vn-2")),
                 turn: scheduling,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             }),
         ),
         (
@@ -197,7 +198,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
                 operation: operation(),
                 confirm: confirm(),
                 compare_only: false,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             }),
         ),
         ("Backup.MakeCopy", super::mask::make_copy(1, 7, Point::Latest)),
@@ -211,7 +212,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
             Backup::Evacuate(evacuation::Start {
                 options: None,
                 measured_bytes: Default::default(),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
                 group: name("vn-1"),
                 plan: crate::relocation::evacuation::recovery(evacuation::Method::Server, Some(1_000)),
                 tenants: vec![tenant()],
@@ -300,7 +301,7 @@ fn accepting(mut order: Backup) -> Option<(&'static str, Command)> {
         Backup::Move(order) => ("Backup.Move.accept_differences", &mut order.accept_differences),
         _ => return None,
     };
-    *field = true;
+    *field = Accept::Everything;
     Some((file, Command::Backup(order)))
 }
 

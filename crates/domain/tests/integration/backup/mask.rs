@@ -3,6 +3,7 @@
 use reeve_domain::backup::mask;
 use reeve_domain::backup::mask::copy::{self, ExpireCopy, MakeCopy, SetExpiry};
 use reeve_domain::backup::mask::rules::{Fake, Rule, Rules, TableRule};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::backup::{Command as Backup, export, schedule};
 use reeve_domain::cluster::keys::{envelopes, rewrap};
@@ -46,7 +47,7 @@ pub fn make_copy(original: u64, number: u64, point: Point) -> Backup {
             point,
             slug: Slug::parse("copy").unwrap(),
             identity: identity(number),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         },
         mask: Some(request()),
         lifetime_ms: Some(DAY),

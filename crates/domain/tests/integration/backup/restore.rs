@@ -1,5 +1,6 @@
 //! Restoring in place, undoing a restore, restoring into a new tenant, and recovering from a lost group.
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Import, KEPT_MAX, Point, Recover, Replace};
 use reeve_domain::backup::retention::expire;
 use reeve_domain::backup::{self, DAMAGED};
@@ -58,7 +59,7 @@ fn a_restore_needs_the_slug_and_a_backup_of_that_tenant() {
             point: Point::Latest,
             confirm: "cho-ray".into(),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     });
     assert_eq!(unconfirmed, Err(Refusal::ConfirmationMissing("bach-mai".into())));
@@ -124,7 +125,7 @@ fn a_clone_or_an_import_creates_a_tenant_and_a_failed_clone_leaves_nothing() {
             point: Point::Latest,
             slug: Slug::parse("copy").unwrap(),
             identity: identity(number),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         }))
     };
     world.backup(clone(7)).unwrap();
@@ -135,7 +136,7 @@ fn a_clone_or_an_import_creates_a_tenant_and_a_failed_clone_leaves_nothing() {
         follow: None,
         create: world.order(9, "imported", "eu", None),
         schema_version: Some(LOADED_VERSION),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     world.backup(backup::Command::Import(Box::new(import))).unwrap();
     for number in [8, 9] {
@@ -158,7 +159,7 @@ fn recover(world: &mut TestCluster, number: u64, to: &str) -> Result<OperationId
             from: name("vn-1"),
             to: name(to),
             from_backup: false,
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     })
 }

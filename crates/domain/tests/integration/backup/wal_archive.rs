@@ -1,5 +1,6 @@
 //! Tests the reports that primaries send about their WAL archives, and the resulting restore window and alerts.
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Recover, Source, window};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, REFRESH_MS, Range, Report};
 use reeve_domain::backup::{self, store};
@@ -217,7 +218,7 @@ fn recovery_from_a_lost_group_uses_the_archive_unless_a_backup_is_newer_or_is_re
                 from: name("vn-1"),
                 to: name("vn-2"),
                 from_backup,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })
         };
         let operation = world.start(recover).unwrap();

@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::evacuation;
 
@@ -69,7 +70,7 @@ pub fn life_cycle(world: &mut TestCluster) {
     let drain = evacuation::Start {
         options: None,
         measured_bytes: Default::default(),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         group: name("eu-1"),
         plan: evacuation::Plan::Drain { to: None },
         tenants: Vec::new(),

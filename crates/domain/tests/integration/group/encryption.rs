@@ -2,6 +2,7 @@
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::group::encryption::{self, Folder, Order, Report, Status, Subject};
 use reeve_domain::group::{Facts, ReportMember};
@@ -134,7 +135,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
                 operation,
                 to: None,
                 turn: Default::default(),
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })
         })
     };
@@ -144,7 +145,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
             point: Point::Latest,
             slug: Slug::parse("copy").unwrap(),
             identity: identity(number),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         }))
     };
     assert_refused(start_move(&mut world), "vn-2 is not checked");

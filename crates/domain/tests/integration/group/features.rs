@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point, Recover, window};
 use reeve_domain::compliance::Outcome::{Failed, NotChecked};
 use reeve_domain::group::external::features::{self, Feature, Level};
@@ -97,7 +98,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
             operation,
             to: Some(name(to)),
             turn: queued(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     })
 }
@@ -256,7 +257,7 @@ fn placement_skips_an_unsuitable_group_and_gives_the_reason_if_no_group_is_left(
         point: Point::Latest,
         slug: Slug::parse("copy").unwrap(),
         identity: identity(13),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     let copied = world.backup(backup::Command::Clone(Box::new(copy)));
     assert_refused(copied, &refusal_of(Feature::Allowlists));
@@ -336,7 +337,7 @@ fn only_a_group_that_reeve_manages_replays_a_wal_archive() {
                 from: name("vn-1"),
                 to: name(EXTERNAL),
                 from_backup,
-                accept_differences: false,
+                accept_differences: Accept::Nothing,
             })
         })
     };

@@ -2,6 +2,7 @@
 
 use reeve_domain::backup;
 use reeve_domain::backup::restore::Point;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::retention::{self, KeptAs, expire};
 use reeve_domain::cluster::version;
 use reeve_domain::group::integrity::{self, CAPABILITY, Check, ReportDamage, Reports, guard};
@@ -177,7 +178,7 @@ fn a_damaged_tenant_is_neither_moved_nor_deleted_while_a_standby_has_a_healthy_c
             operation,
             to: None,
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     });
     assert_refused(moved, "vn-2 may have the only healthy copy");

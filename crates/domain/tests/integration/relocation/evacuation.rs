@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::give_up::GiveUp;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::replication::commands::{Action, Manage};
 use reeve_domain::group::{self, ReportMember};
 use reeve_domain::machine::operation::{Goal, Outcome, Status};
@@ -47,7 +48,7 @@ fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(), Ref
     world.backup(Backup::Evacuate(Start {
         options: None,
         measured_bytes: Default::default(),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         group: name("vn-1"),
         plan,
         tenants: tenants.iter().map(|number| tenant(*number)).collect(),
@@ -152,7 +153,7 @@ fn drains_move_tenants_to_an_external_group_and_back_even_if_its_agent_changes()
     let back = Backup::Evacuate(Start {
         options: None,
         measured_bytes: Default::default(),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         group: name("rds"),
         plan: drain("vn"),
         tenants: Default::default(),

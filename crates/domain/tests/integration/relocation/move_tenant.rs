@@ -1,6 +1,7 @@
 //! Moves of tenants between groups.
 
 use reeve_domain::backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::admission::{self, VersionCache};
 use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Status};
@@ -23,7 +24,7 @@ fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refus
             operation,
             to: to.map(name),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     })
 }

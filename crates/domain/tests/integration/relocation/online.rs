@@ -1,6 +1,7 @@
 //! Tests online moves, and imports that keep receiving changes from their source database until the switch.
 
 use reeve_domain::backup::restore::Import;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{self, schedule};
 use reeve_domain::cluster::registry_restore;
 use reeve_domain::group::config::{SettingState, SettingStatus};
@@ -46,7 +47,7 @@ pub fn order(operation: OperationId, options: Options) -> move_tenant::Start {
         operation,
         to: Some(name("vn-2")),
         turn: Default::default(),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         options: Some(options),
         measured_bytes: Some(200_000_000),
     }
@@ -60,7 +61,7 @@ fn drain(options: Options) -> backup::Command {
     backup::Command::Evacuate(evacuation::Start {
         group: name("vn-1"),
         plan: evacuation::Plan::Drain { to: None },
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         tenants: Vec::new(),
         options: Some(options),
         measured_bytes: [(tenant(1), 200_000_000)].into(),
@@ -71,7 +72,7 @@ fn import(world: &TestCluster, mode: SwitchMode) -> backup::Command {
     backup::Command::Import(Box::new(Import {
         create: world.order(9, "imported", "eu", None),
         schema_version: None,
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         follow: Some(mode),
     }))
 }
@@ -639,7 +640,7 @@ fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
             from: name("vn-1"),
             to: name("vn-2"),
             from_backup: true,
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     };
     let recovery = world.start(recover).unwrap();

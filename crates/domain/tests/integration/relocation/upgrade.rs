@@ -1,6 +1,7 @@
 //! Tests cordons, major upgrades, moving a tenant back after an upgrade, and collation versions.
 
 use reeve_domain::backup::Command as Backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::retention::{self, KeptAs};
 use reeve_domain::group::updates::software::{self, Software};
 use reeve_domain::group::{Facts, ReportMember};
@@ -31,7 +32,7 @@ fn upgrade(to: &str, wave_size: u32, trial_only: bool) -> Backup {
         measured_bytes: Default::default(),
         group: name("vn-1"),
         plan: Plan::Upgrade(Upgrade { to: name(to), wave_size, trial_only }),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
         tenants: Vec::new(),
     })
 }
@@ -95,7 +96,7 @@ fn start_move_back(
             operation,
             confirm: confirm.to_owned(),
             compare_only,
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     })
 }
@@ -115,7 +116,7 @@ fn a_cordoned_group_gets_no_new_or_moved_tenant() {
             operation,
             to: Some(name("vn-2")),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     });
     assert_refused(moved, "is cordoned");

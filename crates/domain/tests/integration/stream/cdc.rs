@@ -1,6 +1,7 @@
 //! Tests when change streams may be created and may run, and how they follow their tenants' life cycle.
 
 use reeve_domain::backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Point};
 use reeve_domain::cluster::registry_restore;
 use reeve_domain::group::{ReportMember, usage};
@@ -459,7 +460,7 @@ fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the
             operation,
             to: Some(name("vn-9")),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     };
     assert_refused(world.start(start_move), "cannot run the tenant's change streams");
@@ -497,7 +498,7 @@ fn a_channels_stream_covers_later_tenants_but_not_copies() {
         point: Point::Latest,
         slug: Slug::parse("copy").unwrap(),
         identity: identity(5),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     world.backup(backup::Command::Clone(Box::new(copy))).unwrap();
     assert_eq!(world.finish(&OperationId::from_random(5)), End::Done);

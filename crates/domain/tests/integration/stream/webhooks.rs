@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use reeve_domain::access::principal;
 use reeve_domain::access::role::{Role, Scope};
 use reeve_domain::backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{Point, Recover};
 use reeve_domain::cluster::keys;
 use reeve_domain::machine::operation::{Goal, Status};
@@ -189,7 +190,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
             operation,
             to: Some(name("vn-2")),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     };
     let recover = |operation| {
@@ -199,7 +200,7 @@ fn a_move_or_a_recovery_that_is_undone_has_no_event() {
             from: name("vn-1"),
             to: name("vn-2"),
             from_backup: true,
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     };
     let undone = world.start(relocate).unwrap();

@@ -1,6 +1,7 @@
 //! Tests that a tenant's residency check and erasure receipt cover exports, streams, and copies of copies.
 
 use reeve_domain::backup::mask::rules::{Rule, TableRule};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point};
 use reeve_domain::backup::{Command as Backup, export};
 use reeve_domain::cluster::version;
@@ -48,7 +49,7 @@ fn copy(world: &mut TestCluster, original: u64, number: u64, slug: &str, rule: O
         point: Point::Latest,
         slug: Slug::parse(slug).unwrap(),
         identity: identity(number),
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     let command = match (rule, make_copy(original, number, Point::Latest)) {
         (Some(rule), Backup::MakeCopy(mut order)) => {
@@ -108,7 +109,7 @@ fn a_receipt_names_every_copy_even_after_an_intermediate_copy_is_erased() {
         follow: None,
         create: world.order(29, "imported", "vn", None),
         schema_version: None,
-        accept_differences: false,
+        accept_differences: Accept::Nothing,
     };
     world.backup(Backup::Import(Box::new(import))).unwrap();
     for (former, new) in [(21, 31), (1, 30)] {

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::mask::copy::{MakeCopy, SetExpiry};
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{Command, export, mask, restore};
 use reeve_domain::machine::operation;
 use reeve_domain::values::Slug;
@@ -43,7 +44,7 @@ impl MaskService for BackupHandler {
                 point,
                 slug,
                 identity,
-                accept_differences: wire.accept_differences,
+                accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
             },
             mask: Some(mask),
             lifetime_ms,

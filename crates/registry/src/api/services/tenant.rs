@@ -3,6 +3,7 @@
 use reeve_convert::usage::LIMIT_PATHS;
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::deleted::give_up::GiveUp;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::{self, restore::Import};
 use reeve_domain::cluster::version;
 use reeve_domain::group::usage;
@@ -50,7 +51,7 @@ impl TenantService for TenantHandler {
             }
             let load = trial::Load {
                 schema_version: import.schema_version,
-                accept_differences: import.accept_differences,
+                accept_differences: Accept::new(import.accept_differences, import.accept_row_differences),
             };
             let order = migration::Order::TryImport(Box::new(trial::TryImport { create: order, load }));
             let answered =
@@ -65,7 +66,7 @@ impl TenantService for TenantHandler {
                 create: order,
                 follow: convert::online::follow_from_wire(&import)?,
                 schema_version: import.schema_version,
-                accept_differences: import.accept_differences,
+                accept_differences: Accept::new(import.accept_differences, import.accept_row_differences),
             }))),
             None => Command::CreateTenant(order),
         };

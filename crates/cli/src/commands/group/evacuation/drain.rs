@@ -73,7 +73,8 @@ pub async fn run(args: Drain, session: &Session) -> Result<(), Failure> {
         group: args.group.clone(),
         to: args.to.unwrap_or_default(),
         validate_only: args.trial.dry_run,
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         options: args.options.wire(),
     };
     let response = session.api()?.backups().drain_group(session.ask(request)).await;

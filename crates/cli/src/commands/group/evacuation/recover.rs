@@ -126,7 +126,8 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
         time: until.map(Timestamp::to_wire),
         logical: args.logical,
         from_backups: args.from_backups,
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         confirm,
         validate_only: args.trial.dry_run,
     };

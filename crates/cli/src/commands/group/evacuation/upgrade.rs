@@ -55,7 +55,8 @@ pub async fn run(args: Upgrade, session: &Session) -> Result<(), Failure> {
         tenants: args.tenants,
         wave_size: args.wave_size,
         trial_only: args.trial_only,
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         validate_only: args.trial.dry_run,
         options: args.options.wire(),
     };

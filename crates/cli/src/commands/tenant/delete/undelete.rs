@@ -31,7 +31,8 @@ pub async fn run(args: Undelete, session: &Session) -> Result<(), Failure> {
         request_id: session.request_id(),
         tenant: tenant.clone(),
         validate_only: args.trial.dry_run,
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
     };
     let response = session.api()?.backups().undelete_tenant(session.ask(request)).await;
     let response = response.map_err(refused(format!("{tenant} was not undeleted")));

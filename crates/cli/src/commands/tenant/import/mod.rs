@@ -132,7 +132,8 @@ impl Import {
         self.create.locale = properties.locale;
         let order = v1::Import {
             schema_version: self.create.version(session).await?,
-            accept_differences: self.differences.accept_differences,
+            accept_differences: self.differences.accepts_any(),
+            accept_row_differences: self.differences.accept_row_differences,
             database_settings: properties.settings.into_iter().collect(),
             ..self.following.order()
         };

@@ -63,7 +63,8 @@ pub async fn run(args: Move, session: &Session) -> Result<(), Failure> {
         tenant: found.id.clone(),
         to: args.to,
         turn: args.scheduling.wire(),
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         options: args.options.wire(),
         ..Default::default()
     };
@@ -99,7 +100,8 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
     let planner = Planner::new(session, args.options);
     let mut request = v1::MoveTenantRequest {
         turn: args.scheduling.wire(),
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         ..planner.request(&tenant.id, &args.to)
     };
     let mut response = send(session, slug, request.clone()).await?;

@@ -53,7 +53,8 @@ pub async fn run(args: MoveBack, session: &Session) -> Result<(), Failure> {
     let slug = found.slug;
     let mut request = v1::MoveTenantBackRequest {
         tenant: found.id,
-        accept_differences: args.differences.accept_differences,
+        accept_differences: args.differences.accepts_any(),
+        accept_row_differences: args.differences.accept_row_differences,
         ..Default::default()
     };
     let mut warning = format!("this loses what {slug} has written since its move");

@@ -1,6 +1,7 @@
 //! `tenant set`: regions, class, connection limit and quota.
 
 use reeve_domain::backup;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Status;
 use reeve_domain::relocation::move_tenant;
 use reeve_domain::tenant::Class;
@@ -26,7 +27,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
             operation,
             to: Some(name(to)),
             turn: Default::default(),
-            accept_differences: false,
+            accept_differences: Accept::Nothing,
         })
     })
 }

@@ -1,6 +1,7 @@
 //! Tests which schema version new tenants get. Also provides sample commands, such as trial pushes and trial imports.
 
 use reeve_domain::Command;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::ids::RolloutId;
 use reeve_domain::schema::Push;
 use reeve_domain::schema::migration::Order;
@@ -19,7 +20,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let mut push: Push = push_of("a");
     push.settings.options =
         Some(Box::new(Options { bootstrap: migrations("b").pop(), ..Options::default() }));
-    let load = Load { schema_version: Some(1), accept_differences: false };
+    let load = Load { schema_version: Some(1), accept_differences: Accept::Nothing };
     vec![
         ("PushSchema.options", Command::PushSchema(push.clone())),
         (

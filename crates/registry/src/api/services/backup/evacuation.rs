@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::group::CAPACITY_DEFAULT;
 use reeve_domain::machine::request::Key;
 use reeve_domain::relocation::evacuation::{self, Cancel, Method, Plan, Recovery, Start};
@@ -38,7 +39,7 @@ pub(super) async fn drain(
             Some(_) => moves::sizes(ctx, &state, &group).await,
             None => BTreeMap::new(),
         },
-        accept_differences: wire.accept_differences,
+        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Drain { to },
         tenants: Vec::new(),
@@ -61,7 +62,7 @@ pub(super) async fn recover(
     parse::confirmed(&wire.confirm, group.as_str(), "the group", wire.validate_only)?;
     let tenants = find_tenants(&state, &wire.tenants)?;
     let command = Command::Evacuate(Start {
-        accept_differences: wire.accept_differences,
+        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan: Plan::Recover(recovery),
         options: None,
@@ -88,13 +89,14 @@ pub(super) async fn upgrade(
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let options = convert::online::options_from_wire(&state, wire.options.as_ref())?;
     policy::decide(&state, &call.caller, call.action(), None)?;
-    if wire.accept_differences && wire.tenants.len() != 1 {
-        let why = "can leave out tables and rows, so an upgrade allows it for only one tenant at a time; \
+    if (wire.accept_differences || wire.accept_row_differences) && wire.tenants.len() != 1 {
+        let why = "can leave out parts of a database, so an upgrade allows it for only one tenant at a time; \
                    name that tenant";
-        return Err(BadField::new("accept_differences", why).into());
+        let field = if wire.accept_row_differences { "accept_row_differences" } else { "accept_differences" };
+        return Err(BadField::new(field, why).into());
     }
     let command = Command::Evacuate(Start {
-        accept_differences: wire.accept_differences,
+        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         group: group.clone(),
         plan,
         tenants: find_tenants(&state, &wire.tenants)?,

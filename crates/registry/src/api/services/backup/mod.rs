@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::mask::copy::MakeCopy;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
 use reeve_domain::machine::operation::Task;
@@ -261,7 +262,7 @@ impl BackupService for BackupHandler {
             point,
             confirm,
             turn: scheduling,
-            accept_differences: wire.accept_differences,
+            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RestoreTenantResponse { operation }))
@@ -314,7 +315,7 @@ impl BackupService for BackupHandler {
             point,
             slug,
             identity: generate::identity(&self.ctx.node.authority)?,
-            accept_differences: wire.accept_differences,
+            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         };
         let command = match lifetime_ms {
             None => Command::Clone(Box::new(clone)),
@@ -342,7 +343,7 @@ impl BackupService for BackupHandler {
         let command = Command::Undelete(Box::new(deleted::Undelete {
             tenant: found.ok_or_else(missing)?.clone(),
             identity: generate::identity(&self.ctx.node.authority)?,
-            accept_differences: wire.accept_differences,
+            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         }));
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::UndeleteTenantResponse { operation }))
@@ -363,7 +364,7 @@ impl BackupService for BackupHandler {
             from,
             to,
             from_backup: wire.from_backup,
-            accept_differences: wire.accept_differences,
+            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::RecoverTenantResponse { operation }))
@@ -402,7 +403,7 @@ impl BackupService for BackupHandler {
             operation: new_operation(),
             confirm,
             compare_only: wire.compare_only,
-            accept_differences: wire.accept_differences,
+            accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         });
         let intent = intent(command, key);
         let outcome = self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;

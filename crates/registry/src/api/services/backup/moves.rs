@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::Command;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::machine::operation::Goal;
 use reeve_domain::relocation::move_tenant;
 use reeve_domain::relocation::online::{self, plan, switch};
@@ -48,7 +49,7 @@ pub(super) async fn start(
         operation: new_operation(),
         to,
         turn: scheduling,
-        accept_differences: wire.accept_differences,
+        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
         options,
         measured_bytes: options.and(measured_bytes),
     };

@@ -12,6 +12,7 @@ mod signals;
 
 use clap::Args;
 use reeve_client::v1;
+use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::cluster::version::RELEASE_0_3;
 use reeve_import::follow::{Address, Foreign, Needs, Options, Run};
 use serde::Serialize;
@@ -93,7 +94,10 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         max_pause: switching.max_pause,
         transaction_wait: switching.transaction_wait,
         max_retained_wal,
-        accept_differences: import.differences.accept_differences,
+        accept_differences: Accept::new(
+            import.differences.accepts_any(),
+            import.differences.accept_row_differences,
+        ),
     };
     let run = Run::new(&foreign, &closer, options, session);
     let table = history_table(&channel);

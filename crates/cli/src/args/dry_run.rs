@@ -87,8 +87,14 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
 }
 
 /// Converts the operation that a dry run planned. Omits the id and creation time, because the operation was never
-/// stored.
-pub fn unborn(operation: v1::Operation) -> Operation {
+/// stored. Also omits the id of a backup that the operation would have taken.
+pub fn unborn(mut operation: v1::Operation) -> Operation {
+    use v1::operation::Kind::{Drill, Verify};
+    // A restore from an existing backup knows that backup's data time in advance. A restore by time takes a new backup.
+    let reads_existing_backup = operation.data_time.is_some() || matches!(operation.kind(), Verify | Drill);
+    if !reads_existing_backup {
+        operation.backup_id.clear();
+    }
     Operation::from(v1::Operation { id: String::new(), create_time: None, ..operation })
 }
 
@@ -98,6 +104,29 @@ mod tests {
     use crate::commands::region::views::Region;
     use crate::output::ToJson;
     use crate::output::env::env;
+
+    #[test]
+    fn a_dry_run_names_only_a_backup_that_exists() {
+        use v1::operation::Kind;
+        let known = Some(prost_types::Timestamp::default());
+        for (kind, data_time, expected) in [
+            (Kind::Backup, None, ""),
+            (Kind::Offboard, None, ""),
+            (Kind::Restore, None, ""),
+            (Kind::Restore, known, "b_1"),
+            (Kind::Verify, None, "b_1"),
+        ] {
+            let planned = v1::Operation {
+                id: "op_1".into(),
+                kind: kind.into(),
+                backup_id: "b_1".into(),
+                data_time,
+                ..Default::default()
+            };
+            let shown = unborn(planned);
+            assert_eq!((shown.id.as_str(), shown.backup_id.as_str()), ("", expected), "{kind:?}");
+        }
+    }
 
     #[test]
     fn every_format_marks_a_dry_run() {

@@ -123,12 +123,6 @@ impl Operation {
             true => ("would wait for", self.waits_for.clone()),
             false => ("waits for", self.once_started(&self.waits_for)),
         };
-        // A backup or a move creates a new backup. Its dry run creates nothing, so hide the backup's id. Other kinds
-        // of operation read an existing backup, so their id is always shown.
-        let backup = match self.kind.as_str() {
-            "backup" | "move" => self.once_started(&self.backup_id),
-            _ => self.backup_id.clone(),
-        };
         let first = [
             ("operation", self.id.clone()),
             ("kind", self.kind.clone()),
@@ -140,7 +134,7 @@ impl Operation {
         ];
         let last = [
             ("progress", self.progress.as_ref().map(ToString::to_string).unwrap_or_default()),
-            ("backup", backup),
+            ("backup", self.backup_id.clone()),
             ("data as of", self.data_time.clone()),
             ("warnings", self.warnings.join("\n")),
             ("priority", priority_text(&self.priority)),

@@ -7,7 +7,7 @@ use reeve_client::v1;
 use reeve_proto::paging;
 
 use self::views::{Alert, Alerts};
-use crate::args::dry_run::DryRunArgs;
+use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::{Exit, Failure};
 use crate::output::Freshness;
 use crate::session::Session;
@@ -154,8 +154,15 @@ async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
         validate_only: args.trial.dry_run,
     };
     let answer = session.api()?.alerts().test_alert(session.ask(request)).await?;
-    let would = "a test alert would be raised".to_owned();
-    show(answer.into_inner().alert, would, args.trial, session)
+    let mut alerts: Vec<Alert> = answer.into_inner().alert.into_iter().map(Alert::from).collect();
+    if !args.trial.dry_run {
+        return session.print(&Alerts { alerts, freshness: None });
+    }
+    // The alert was never stored, so no command would find its id.
+    for alert in &mut alerts {
+        alert.id.clear();
+    }
+    dry_run::tell(session, "a test alert would be raised".to_owned(), Alerts { alerts, freshness: None })
 }
 
 fn show(

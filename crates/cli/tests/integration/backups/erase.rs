@@ -82,7 +82,8 @@ async fn erases(app: &Hospitals<'_>, id: &str) -> Result<()> {
     app.expect("tenant unhold hue", 0, &[])?;
     app.expect("tenant erase hue", 2, &["--confirm hue"])?;
     app.expect("tenant erase hue --confirm vinh", 2, &[])?;
-    app.expect("tenant erase hue --dry-run", 0, &["hue would be erased", "store far"])?;
+    let planned = app.expect("tenant erase hue --dry-run", 0, &["hue would be erased", "store far"])?;
+    ensure!(!planned.contains("op_"), "the dry run names an operation: {planned}");
     ensure!(folders.iter().all(|folder| folder.join("key").exists()));
 
     let receipt = app.admin.json("tenant erase hue --confirm hue --timeout 120s", 0)?;

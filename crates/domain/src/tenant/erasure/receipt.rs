@@ -106,7 +106,7 @@ fn databases(state: &State, erasure: &Erasure) -> Vec<Entry> {
                 Fate::Gone(*verified),
                 "its primary has no database, kept copy or role of the tenant",
             ),
-            None if is_usable => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            None if is_usable => entry(subject, Fate::Remains(None), unfinished(state, erasure)),
             None => entry(
                 subject,
                 Fate::NotChecked,
@@ -139,8 +139,12 @@ fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
     })
 }
 
-fn unfinished(erasure: &Erasure) -> String {
-    format!("not erased yet; if operation {} has failed, {REPEAT}", erasure.operation)
+/// Names the operation only after it has ended. A dry run's operation is open, and is never stored.
+fn unfinished(state: &State, erasure: &Erasure) -> String {
+    match state.open.contains(&erasure.operation) {
+        true => "not erased yet".to_owned(),
+        false => format!("operation {} ended without erasing this data; {REPEAT}", erasure.operation),
+    }
 }
 
 fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
@@ -149,7 +153,7 @@ fn stores(state: &State, erasure: &Erasure) -> Vec<Entry> {
         let (subject, store) = (format!("backups and key in store {name}"), state.backup_stores.get(name));
         entries.push(match (verified, store) {
             (Some(_), _) => entry(subject, Fate::Gone(*verified), "the store lists no object of the tenant"),
-            (None, Some(_)) => entry(subject, Fate::Remains(None), unfinished(erasure)),
+            (None, Some(_)) => entry(subject, Fate::Remains(None), unfinished(state, erasure)),
             (None, None) => entry(subject, Fate::NotChecked, "the store was removed from the registry"),
         });
         if store.is_some_and(|store| store.s3.is_some()) {

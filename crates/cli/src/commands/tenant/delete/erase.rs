@@ -127,6 +127,7 @@ impl Show for Receipt {
             ("id", self.tenant_id.clone()),
             ("requested by", self.requested_by.clone()),
             ("requested at", to_the_second(&self.request_time)),
+            ("operation", self.operation_id.clone()),
         ]);
         head.and(table([col("WHAT"), col("STATE"), wrap("DETAIL")], rows))
     }
@@ -157,6 +158,8 @@ pub(crate) async fn erase(args: Erase, session: &Session) -> Result<(), Failure>
         };
         let name = receipt.name().to_owned();
         if args.trial.dry_run {
+            // The dry run stored no request and no operation.
+            let receipt = Receipt { request_time: String::new(), operation_id: String::new(), ..receipt };
             return args.trial.print(session, format!("{name} would be erased{also}"), receipt);
         }
         let confirmation = Confirmation {

@@ -20,6 +20,7 @@ use crate::session::Session;
 
 /// The maximum number of problems in the text output. The JSON output has all of them.
 const LISTED_MAX: usize = 20;
+const CHECK_PATH: &str = "check the path; if it names a store, check that the store is mounted";
 
 /// Verify an export or the audit store, offline
 #[derive(Debug, clap::Args)]
@@ -72,10 +73,11 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
         let why = format!("the checkpoint was signed by another key: {}", own.checkpoint.key);
         return Err(failed(&args.file, why).fix("check where the checkpoint and the key came from"));
     }
-    match args.file.is_dir() || Location::is_url(&args.file.to_string_lossy()) {
-        true => stores(&args, &trust, session).await,
-        false => export(&args, &trust, session),
+    if args.file.is_dir() || Location::is_url(&args.file.to_string_lossy()) {
+        return stores(&args, &trust, session).await;
     }
+    std::fs::metadata(&args.file).map_err(|error| unreadable(&args.file, error).fix(CHECK_PATH))?;
+    export(&args, &trust, session)
 }
 
 fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> {
@@ -104,8 +106,14 @@ fn export(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> 
 }
 
 async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Failure> {
-    let sources = std::iter::once(&args.file).chain(&args.later);
-    let stores: Vec<Store> = sources.map(|path| open(path, &args.bucket)).collect::<Result<_, _>>()?;
+    let (mut stores, mut without_audit) = (Vec::new(), None);
+    for source in std::iter::once(&args.file).chain(&args.later) {
+        let location = locate(source)?;
+        stores.push(open(source, &location, &args.bucket)?);
+        if matches!(&location, Location::Folder(path) if !path.join("audit").is_dir()) {
+            without_audit = Some(source);
+        }
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let report = reeve_audit::verify::stores(&stores, trust, Stamp(now.as_millis() as u64)).await;
     let report = report.map_err(|error| unreadable(&args.file, error))?;
@@ -118,7 +126,15 @@ async fn stores(args: &Args, trust: &Trust, session: &Session) -> Result<(), Fai
     }
     if !report.problems.is_empty() {
         verified.print(session)?;
-        return Err(failure_of(&args.file, &report.problems));
+        let failure = failure_of(&args.file, &report.problems);
+        return Err(match without_audit {
+            Some(source) => failure.fix(format!(
+                "{} has no folder audit/, so check that the store is mounted there, and that `reeve audit status` \
+                 lists it; if both are true, keep the store as evidence",
+                source.display()
+            )),
+            None => failure,
+        });
     }
     session.say(&format!("{} is intact", args.file.display()));
     verified.print(session)?;
@@ -142,16 +158,21 @@ fn failure_of(source: &Path, problems: &[Problem]) -> Failure {
     failed(source, details.join("; ")).fix(fix)
 }
 
-fn open(source: &Path, bucket: &Bucket) -> Result<Store, Failure> {
+fn locate(source: &Path) -> Result<Location, Failure> {
     let url = store::url_of(&source.to_string_lossy())?;
-    let location = Location::parse(&url).map_err(|why| Failure::usage("the store's URL is invalid", why))?;
-    let (options, keys) = match &location {
+    Location::parse(&url).map_err(|why| Failure::usage("the store's URL is invalid", why))
+}
+
+fn open(source: &Path, location: &Location, bucket: &Bucket) -> Result<Store, Failure> {
+    let (options, keys) = match location {
         // Check that the folder exists, because opening the store would otherwise create it.
-        Location::Folder(path) if !path.is_dir() => return Err(unreadable(source, "it is not a folder")),
+        Location::Folder(path) if !path.is_dir() => {
+            return Err(unreadable(source, "it is not a folder").fix(CHECK_PATH));
+        }
         Location::Folder(_) => Default::default(),
         Location::Bucket { .. } => bucket.to_wire()?,
     };
-    store::open(&location, &options, keys.as_ref()).map_err(|error| unreadable(source, error))
+    store::open(location, &options, keys.as_ref()).map_err(|error| unreadable(source, error))
 }
 
 fn read_key(text: &str) -> Result<Hex, Failure> {

@@ -67,6 +67,9 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     app.expect(&format!("{other_key} --checkpoint {own}"), 1, &["signed by another key"])?;
     app.expect(&format!("{verify} --public-key {own}"), 2, &["not a public key"])?;
     app.expect(&format!("audit verify file://{}", file("none")), 1, &["not a folder"])?;
+    let mount_point = file("unmounted");
+    fs::create_dir(&mount_point)?;
+    app.expect(&format!("audit verify {mount_point}"), 1, &["no checkpoint", "the store is mounted"])?;
 
     let verify = format!("{verify} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;

@@ -44,7 +44,7 @@ pub struct Add {
     pitr_days: Option<u32>,
     /// Make the new store a copy of STORE.
     ///
-    /// If STORE fails, restores read from the copy.
+    /// If STORE fails, restores read from the copy. The copy gets no audit records.
     #[arg(long, value_name = "STORE", requires = "name", conflicts_with = "pitr_days")]
     copy_of: Option<String>,
     /// Do not test the store first
@@ -169,6 +169,13 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         request.validate_only = false;
         added = send(session, &request).await?;
         note_missing_copy(session, &added).await;
+    }
+    if !request.copy_of.is_empty() {
+        session.say(&format!(
+            "note: a copy gets no audit records; if `reeve audit status` lists store {}, back up its folder audit/ \
+             yourself",
+            request.copy_of
+        ));
     }
     let would = format!("store {} would be added", added.name);
     let store = views::Store::from(added);

@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use reeve_client::grpc::{Api, reason};
 use reeve_convert::signed_record::RecordVerifier;
 use reeve_domain::tenant::isolation::Rule;
+use reeve_host::installation::check_programs;
 use reeve_host::pitr::Pitr;
 use reeve_host::reconfigure::task::Tuner;
 use reeve_host::replication::{self, MemberConfig, Replicator};
@@ -67,6 +68,11 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     if !is_external {
         let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
         replication::learn_group(&config.data_dir, &config.name, &api).await?;
+        // A package cannot require a version of pgBackRest that depends on the installed PostgreSQL.
+        let (bin_dir, data_dir) = (config.postgres.bin_dir.as_deref(), &config.postgres.data_dir);
+        if let Err(error) = check_programs(bin_dir, data_dir).await {
+            println!("warning: this host cannot archive WAL for restores by time: {error}");
+        }
     }
     info!(identity = %joined, "joined the cluster");
     println!("joined as {joined}");

@@ -70,7 +70,15 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     admin.ok(&format!("{agent} --name db1 --port {api} --out agent"))?;
     admin.fails("host join agent --dir db1", 4, "another program listens")?;
     admin.ok(&format!("{agent} --name DB1 --port {port} --out agent"))?;
-    ensure!(admin.ok("host join agent --dir db1")?.contains("db1 in group vn-1"));
+    let old_pgbackrest = dir.path().join("bin/pgbackrest");
+    fs::create_dir(dir.path().join("bin"))?;
+    fs::write(&old_pgbackrest, "#!/bin/sh\necho pgBackRest 2.33\n")?;
+    fs::set_permissions(&old_pgbackrest, Permissions::from_mode(0o755))?;
+    let joined = admin.ok("host join agent --dir db1")?;
+    ensure!(
+        joined.contains("db1 in group vn-1") && joined.contains("pgBackRest 2.33 is too old"),
+        "{joined}"
+    );
     admin.fails(&format!("{agent} --name db2 --timeout 2s"), 4, "has never started")?;
     let mut db1 = Service::start("reeve-agent", &dir.path().join("db1/agent.toml"))?;
     ensure!(admin.ok(&format!("{agent} --name db2 --dry-run"))?.contains("standby of db1"));
@@ -90,7 +98,7 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Runs `reeve` in a folder with its own context file.
+/// Runs `reeve` in a folder with its own context file. The folder's `bin` comes first on the PATH.
 struct Admin<'a>(&'a Path);
 
 impl Admin<'_> {
@@ -100,6 +108,7 @@ impl Admin<'_> {
             .args(words.split(' '))
             .current_dir(self.0)
             .env("REEVE_CONFIG", self.0.join("context.toml"))
+            .env("PATH", format!("{}/bin:{}", self.0.display(), std::env::var("PATH")?))
             .output()?;
         Ok((output.status.code(), String::from_utf8(output.stderr)?))
     }

@@ -62,7 +62,7 @@ struct FleetCollector(Weak<FleetInner>);
 
 impl fmt::Debug for FleetCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Shown")
+        f.write_str("FleetCollector")
     }
 }
 

@@ -13,6 +13,8 @@ pub enum Error {
     Broken(String),
     #[error("the system's random number generator failed")]
     NoRandomness,
+    #[error("the data for {0} could not be encrypted")]
+    NotEncrypted(String),
 }
 
 /// Encrypts and decrypts with one key.
@@ -26,7 +28,7 @@ pub struct EnvelopeKey {
 
 impl std::fmt::Debug for EnvelopeKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Sealer(***)")
+        f.write_str("EnvelopeKey(***)")
     }
 }
 
@@ -53,7 +55,7 @@ impl EnvelopeKey {
                 Aad::from(aad),
                 &mut out[NONCE_LEN..],
             )
-            .map_err(|_| Error::Broken("a seal".to_owned()))?;
+            .map_err(|_| Error::NotEncrypted(String::from_utf8_lossy(aad).into_owned()))?;
         out.extend(tag.as_ref());
         Ok(out)
     }

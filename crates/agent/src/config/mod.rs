@@ -158,7 +158,8 @@ pub struct Health {
     pub login_every_s: u64,
     /// The interval between measurements of a database's size and row counts, 1 s to 1 day.
     pub measure_every_s: u64,
-    /// The maximum number of login probes in one round, 1 to 1000. The others follow in later rounds.
+    /// The usual limit on login probes in one round, 1 to 1000. The other probes follow in later rounds. With many
+    /// tenants, a round exceeds this limit so that no tenant's last result expires.
     pub tries_per_round: usize,
     /// The maximum number of databases measured in one round, 1 to 1000.
     pub databases_per_round: usize,

@@ -194,7 +194,7 @@ impl CredentialTracker {
         let is_free = oldest.is_none_or(|oldest| *oldest >= versions.newest);
         if is_free && versions.acknowledged != versions.newest.2 {
             versions.acknowledged = versions.newest.2;
-            // Sending fails only while the fleet is being dropped.
+            // Sending fails only if the receiver is gone, which happens when the application drops its `Fleet` value.
             let _ = self.ack_sender.send(Acknowledgement {
                 tenant: tenant.clone(),
                 version: versions.newest.2,

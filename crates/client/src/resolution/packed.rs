@@ -170,7 +170,7 @@ fn put(text: &mut String, part: &str) -> Option<(u16, u16)> {
 
 impl fmt::Debug for PackedStrings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Words")
+        f.debug_struct("PackedStrings")
             .field("slug", &self.slug())
             .field("role", &self.role())
             .field("database", &self.database())

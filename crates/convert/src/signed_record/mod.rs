@@ -75,6 +75,8 @@ pub enum Error {
     Format(u32),
     #[error("it is too large for a record: {0}")]
     TooLarge(&'static str),
+    #[error("it has no certificate, so its signer is unknown")]
+    NoCertificate,
     #[error(transparent)]
     Absurd(#[from] NumberOutOfRange),
     #[error(
@@ -188,7 +190,7 @@ impl RecordVerifier {
     ) -> Result<u64, Error> {
         let chain: Vec<_> = signed.chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
         let Some((leaf, above)) = chain.split_first() else {
-            return Err(Error::TooLarge("no certificate"));
+            return Err(Error::NoCertificate);
         };
         let signed_at = UnixTime::since_unix_epoch(Duration::from_millis(statement.at.0));
         roots.verify_client_cert(leaf, above, signed_at).map_err(Error::Chain)?;

@@ -160,7 +160,7 @@ fn only_a_node_of_this_cluster_can_sign_a_record() {
         SignedRecord { statement: sign(&altered, &cluster.node(1)).unwrap().statement, ..node.clone() };
     assert!(matches!(open(altered), Error::Signature));
     let bare = SignedRecord { chain: Vec::new(), ..node };
-    assert!(matches!(open(bare), Error::TooLarge(_)));
+    assert!(matches!(open(bare), Error::NoCertificate));
 }
 
 #[test]

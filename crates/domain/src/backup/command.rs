@@ -207,6 +207,8 @@ impl Command {
             }
             Command::GiveUp(order) =>
                 Description::new(RELEASE_0_2, "tenant.delete", on_tenant(DeleteTenant, &order.tenant), Effect::Plain)
+                    // The tenant was deleted without a cleanup of its database, because its group is lost. Released
+                    // audit records contain this text, so it must not change.
                     .detail(|| "given up with its lost group".to_owned()),
             Command::Export(order) =>
                 Description::new(RELEASE_0_1, "tenant.export", on_tenant(ExportTenant, &order.tenant), Effect::Plain)

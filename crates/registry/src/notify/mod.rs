@@ -54,6 +54,8 @@ enum DeliveryError {
     Token(io::Error),
     #[error("alerts.token_file must hold one line of visible ASCII characters")]
     OddToken,
+    #[error("alerts.token_file has {0} bytes, but a token may have at most {TOKEN_BYTES_MAX}")]
+    LongToken(u64),
     #[error("alerts.{0}")]
     Settings(String),
     #[error(transparent)]
@@ -230,7 +232,7 @@ fn authorization(settings: &Alerts) -> Result<Option<HeaderValue>, DeliveryError
     }
     let length = std::fs::metadata(&settings.token_file).map_err(DeliveryError::Token)?.len();
     if length > TOKEN_BYTES_MAX {
-        return Err(DeliveryError::OddToken);
+        return Err(DeliveryError::LongToken(length));
     }
     let token = std::fs::read_to_string(&settings.token_file).map(Zeroizing::new);
     let token = token.map_err(DeliveryError::Token)?;

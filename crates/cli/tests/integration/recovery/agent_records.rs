@@ -1,7 +1,6 @@
 //! A snapshot, or the data folder of a stale node, lacks the latest changes. These tests recover those changes from
 //! the signed records that agents store.
 
-#[allow(dead_code, reason = "total_loss uses the rest of it")]
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

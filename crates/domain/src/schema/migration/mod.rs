@@ -54,7 +54,7 @@ pub struct TenantSchema {
     pub later: BTreeSet<u32>,
 }
 
-/// A file that stopped half-way outside a transaction.
+/// A migration file that ran outside a transaction and did not finish. Some of its statements may have been committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HalfApplied {

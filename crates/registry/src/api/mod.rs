@@ -57,7 +57,7 @@ use crate::node::context::NodeContext;
 use context::HandlerContext;
 
 pub use middleware::forward::ForwardedCallExecutor;
-pub(crate) use services::backup::access::store_message;
+pub(crate) use services::backup::access::{keys_aad, store_message};
 
 const HEALTH_BYTES_MAX: usize = 4 << 10;
 

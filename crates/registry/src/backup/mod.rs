@@ -16,6 +16,7 @@ mod check;
 mod chunk_writer;
 mod extract;
 mod frame;
+mod from_store;
 pub mod offline;
 mod restore;
 mod save;
@@ -92,6 +93,9 @@ pub enum BackupError {
     /// An audit chain in the backup is broken.
     #[error("an audit chain in it is broken: {0}; use another copy")]
     Chain(#[from] ChainBreak),
+    /// An argument of the command is invalid. The backup is not at fault.
+    #[error("{flag}: {why}")]
+    Argument { flag: &'static str, why: String },
     /// An operation on a file or folder failed.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use reeve_storage::store::{Location, error_chain};
+use reeve_storage::store::{Location, StoreError, error_chain};
 use serde_json::{Value, json};
 
 use super::store::BackupStoreError;
 use super::store::lookup::StoredBackup;
-use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, open, restore};
+use super::{BackupError, Header, RestoreOptions, VerifyReport, check, extract, from_store, open, restore};
 use crate::config;
 use crate::keys::{KeyProvider, KeyRing};
 
@@ -50,6 +50,8 @@ pub enum OfflineCommand {
         #[arg(long, value_name = "DIR")]
         records: Option<PathBuf>,
     },
+    /// Read a backup store for `reeve recover`, which sends its request as JSON on standard input.
+    FromStore,
     /// Save a snapshot file from the data folder of a stopped node.
     Extract {
         /// The node's data folder.
@@ -86,6 +88,15 @@ pub enum Error {
     Store { what: String, fix: &'static str },
     #[error("the backup store's settings are invalid: {0}")]
     Settings(String),
+    /// The store, the key or the backup cannot be used for a recovery.
+    #[error("{0}")]
+    Unfit(String),
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Error {
+        Error::Unfit(format!("the store cannot be read: {}", error.what.replace("backup.s3.", "")))
+    }
 }
 
 impl From<BackupStoreError> for Error {
@@ -157,6 +168,11 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
                 made["name"] = source.name().into();
             }
             Ok(made)
+        }
+        OfflineCommand::FromStore => {
+            // The parser's error is left out, because it could quote a key.
+            let unfit = |_| Error::Unfit("install the same version of reeve and reeve-registry".to_owned());
+            from_store::run(serde_json::from_reader(std::io::stdin()).map_err(unfit)?).await
         }
         OfflineCommand::Extract { data_dir, root_key, file } => {
             let found = extract(&data_dir, &root_key, &file)?;

@@ -15,9 +15,11 @@ use reeve_domain::cluster::registry_restore::{self as domain_restore, RestoreDec
 use reeve_domain::{Stamp, State};
 use reeve_pki::{KeyRequest, Kind, SpiffeId, Usage};
 use reeve_storage::files;
+use rustls_pki_types::ServerName;
 use serde::Serialize;
 
 use super::agent_records::{AgentRecords, RejectedRecord, audit_keys, testimony};
+use super::check::BackupContents;
 use super::store::lookup::is_meant;
 use super::{BackupError, Header, check, open};
 use crate::archive::{Archive, Change};
@@ -104,27 +106,59 @@ impl MergeVerdict {
 
 /// Creates the new node's folder. After a failure, the folder's contents are unusable.
 pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupError> {
+    let root = KeyRing::read(&order.root_key)?;
+    let backup = OpenedBackup::read(&order.file, order.sum.as_deref(), &root)?;
+    let report = create_node(order, &root, backup).await?;
+    let key = std::fs::read(&order.root_key).map_err(|error| BackupError::file(&order.root_key, error))?;
+    files::write(&order.out.join("root.key"), &key)?;
+    Ok(report)
+}
+
+/// A backup that was verified and decrypted.
+pub(super) struct OpenedBackup {
+    pub(super) inside: BackupContents,
+    pub(super) state: State,
+    sum: String,
+}
+
+impl OpenedBackup {
+    /// `sum` is the file's expected SHA-256, if it is known.
+    pub(super) fn read(file: &Path, sum: Option<&str>, root: &KeyRing) -> Result<OpenedBackup, BackupError> {
+        let (report, state) = check(open(file)?, Some(root), &mut |_| Ok(()))?;
+        is_meant(sum, &report)?;
+        match (report.inside, state) {
+            (Some(inside), Some(state)) => Ok(OpenedBackup { inside, state, sum: report.sum }),
+            _ => Err(BackupError::Odd("it is empty".to_owned())),
+        }
+    }
+}
+
+/// Creates the folders of the new node and of the admin. `backup` was read from `order.file`, and the caller may have
+/// changed its State.
+pub(super) async fn create_node(
+    order: &RestoreOptions,
+    root: &KeyRing,
+    backup: OpenedBackup,
+) -> Result<RestoreReport, BackupError> {
     if order.out.exists() {
         return Err(BackupError::file(&order.out, "it already exists; name another folder"));
     }
-    let hosts = hosts(&[&order.api_address, &order.peer_address])?;
-    let root = KeyRing::read(&order.root_key)?;
-    let (report, state) = check(open(&order.file)?, Some(&root), &mut |_| Ok(()))?;
-    is_meant(order.sum.as_deref(), &report)?;
-    let (Some(inside), Some(mut state)) = (report.inside, state) else {
-        return Err(BackupError::Odd("it is empty".to_owned()));
-    };
+    let hosts = hosts([("--api", &order.api_address), ("--peer", &order.peer_address)])?;
+    let OpenedBackup { inside, mut state, sum } = backup;
     let header = inside.header;
     release::check(state.cluster.version).map_err(BackupError::Odd)?;
     let admin = SpiffeId::new(&header.cluster, Kind::Person(order.admin.clone()));
-    let admin = admin.map_err(|error| BackupError::Odd(format!("admin {:?}: {error}", order.admin)))?;
+    let admin = admin.map_err(|error| BackupError::Argument {
+        flag: "--admin",
+        why: format!("{:?} is not a valid name: {error}", order.admin),
+    })?;
     let testimony = match &order.records {
         Some(folder) => testimony(folder, &state)?,
         None => AgentRecords::default(),
     };
-    let ring = keys::restore::open_newest(&root, &state, &testimony.statements)?;
-    let restored = restore_state(&mut state, &header, &report.sum, &admin, order, &root, &testimony)?;
-    keys::restore::finish(&root, &mut state, ring)?;
+    let ring = keys::restore::open_newest(root, &state, &testimony.statements)?;
+    let restored = restore_state(&mut state, &header, &sum, &admin, order, root, &testimony)?;
+    keys::restore::finish(root, &mut state, ring)?;
 
     let node_id = restored.node.0;
     let node_dir = order.out.join(format!("n{node_id}"));
@@ -133,17 +167,15 @@ pub async fn restore(order: &RestoreOptions) -> Result<RestoreReport, BackupErro
     if let Some(ring) = &state.keys.ring {
         saved::write(&data_dir, saved::ACTIVE, ring)?;
     }
-    let sealer = open_or_make(&data_dir, &header.cluster, &root)?;
-    fill_archive(&data_dir, &sealer, &state, &restored, order, &root)?;
+    let sealer = open_or_make(&data_dir, &header.cluster, root)?;
+    fill_archive(&data_dir, &sealer, &state, &restored, order, root)?;
     plant(&data_dir, &header.cluster, node_id, &order.peer_address, sealer, &state).await?;
 
     let node = SpiffeId::new(&header.cluster, Kind::Node(node_id));
     let node = node.map_err(|error| BackupError::Odd(error.to_string()))?;
-    certify(&root, &state, &node, Usage::Node { hosts }, &node_dir, ["node.crt", "node.key.pem"])?;
+    certify(root, &state, &node, Usage::Node { hosts }, &node_dir, ["node.crt", "node.key.pem"])?;
     let admin_dir = order.out.join("admin");
-    certify(&root, &state, &admin, Usage::Client, &admin_dir, ["admin.crt", "admin.key"])?;
-    let key = std::fs::read(&order.root_key).map_err(|error| BackupError::file(&order.root_key, error))?;
-    files::write(&order.out.join("root.key"), &key)?;
+    certify(root, &state, &admin, Usage::Client, &admin_dir, ["admin.crt", "admin.key"])?;
     Ok(RestoreReport {
         cluster: header.cluster,
         cluster_id: state.cluster.id.clone(),
@@ -253,13 +285,15 @@ fn certify(
     Ok(())
 }
 
-/// The hosts of the advertised addresses, for the node's certificate.
-fn hosts(addresses: &[&str]) -> Result<Vec<String>, BackupError> {
+/// The hosts of the advertised addresses, for the node's certificate. Each address comes with its flag.
+fn hosts(addresses: [(&'static str, &String); 2]) -> Result<Vec<String>, BackupError> {
     let mut hosts = Vec::new();
-    for address in addresses {
-        let host = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-        let (host, _) = host.ok_or_else(|| BackupError::Odd(format!("{address:?} is not host:port")))?;
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    for (flag, address) in addresses {
+        let is_host = |host: &&str| ServerName::try_from(*host).is_ok();
+        let split = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+        let host = split.map(|(host, _)| host.trim_start_matches('[').trim_end_matches(']')).filter(is_host);
+        let why = || format!("{address:?} is not HOST:PORT, such as n1.example:7400");
+        let host = host.ok_or_else(|| BackupError::Argument { flag, why: why() })?.to_owned();
         if !hosts.contains(&host) {
             hosts.push(host);
         }

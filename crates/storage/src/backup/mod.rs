@@ -64,7 +64,7 @@ impl Repository {
 
     /// The ids of the tenant's backups, including incomplete backups.
     pub async fn backups(&self) -> Result<Vec<String>, StoreError> {
-        folders(&self.store, &format!("{ROOT}/{}", self.tenant)).await
+        backups(&self.store, &self.tenant).await
     }
 
     fn name(&self, backup: &str, rest: &str) -> String {
@@ -85,6 +85,11 @@ impl Repository {
 /// The ids of the tenants that have anything in the store.
 pub async fn tenants(store: &Store) -> Result<Vec<String>, StoreError> {
     folders(store, ROOT).await
+}
+
+/// The ids of a tenant's backups, including incomplete backups. Listing them needs no key.
+pub async fn backups(store: &Store, tenant: &str) -> Result<Vec<String>, StoreError> {
+    folders(store, &format!("{ROOT}/{tenant}")).await
 }
 
 /// Deletes a backup, which may be incomplete or already deleted. The manifest is deleted first, so that no partial

@@ -317,13 +317,7 @@ pub(crate) fn recover(
         return Err(tenant.wrong_state(&next));
     }
     group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
-    // If the target of an earlier recovery is lost too, the data still comes from the group that was lost first.
-    let (from, status) = match state.holder(&tenant.id).and_then(|o| o.task.as_deref()) {
-        Some(Task::Restore(Restore { purpose: Purpose::Recover { from, status }, .. })) => {
-            (from.clone(), *status)
-        }
-        _ => (order.from, tenant.status),
-    };
+    let (from, status) = origin(state, &tenant);
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be recovered"));
     }
@@ -343,6 +337,17 @@ pub(crate) fn recover(
     })?;
     let restore = Restore::new(source, Purpose::Recover { from, status }).accepting(order.accept_differences);
     restore.start(state, at, actor, order.operation, tenant.id, SchedulingOptions::default())
+}
+
+/// The group whose data a tenant's recovery uses, and the status that the tenant had there. If the target of an earlier
+/// recovery is lost too, the data still comes from the group that was lost first.
+pub(crate) fn origin(state: &State, tenant: &Tenant) -> (Name, tenant::Status) {
+    match state.holder(&tenant.id).and_then(|o| o.task.as_deref()) {
+        Some(Task::Restore(Restore { purpose: Purpose::Recover { from, status }, .. })) => {
+            (from.clone(), *status)
+        }
+        _ => (tenant.placement.group.clone(), tenant.status),
+    }
 }
 
 impl Source {

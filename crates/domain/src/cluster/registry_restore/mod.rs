@@ -11,6 +11,8 @@
 mod agent_records;
 mod bounds;
 mod conflict;
+pub mod forecast;
+pub mod found_store;
 mod merge;
 mod reconcile;
 

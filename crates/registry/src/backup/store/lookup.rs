@@ -43,7 +43,7 @@ impl StoredBackup {
         }
     }
 
-    async fn named(store: Store, name: &str) -> Result<StoredBackup, BackupStoreError> {
+    pub(crate) async fn named(store: Store, name: &str) -> Result<StoredBackup, BackupStoreError> {
         let path = store.path(name);
         if !name.ends_with(".kept") {
             let mark = None;
@@ -97,6 +97,27 @@ pub fn is_meant(sum: Option<&str>, report: &VerifyReport) -> Result<(), BackupEr
         ))),
         _ => Ok(()),
     }
+}
+
+/// The names of all complete backups in a store, newest first. The backups may belong to several clusters, because each
+/// restore gives the cluster a new id.
+pub(crate) async fn newest_first(store: &Store) -> Result<Vec<String>, BackupStoreError> {
+    let mut found = Vec::new();
+    for object in store.objects().list_with_delimiter(store.prefix()).await?.objects {
+        let name = store.name_of(&object.location).unwrap_or_default();
+        if let Some((_, slot)) = mark_of_any(&name) {
+            // A slot can begin long before its backup was saved. The slot counts only if the marker is damaged.
+            let saved_ms = match read_mark(store.objects(), &object.location).await {
+                Err(BackupStoreError::Store(error)) if error.reason == Reason::Damaged => None,
+                mark => mark?.map(|mark| mark.saved_ms),
+            };
+            found.push((saved_ms.unwrap_or(slot.0), name));
+        } else if let Some((_, saved)) = earlier_of_any(&name) {
+            found.push((saved.0, name));
+        }
+    }
+    found.sort();
+    Ok(found.into_iter().rev().map(|(_, name)| name).collect())
 }
 
 /// The name of the newest complete backup under a URL. Fails if backups of several clusters are there.

@@ -53,6 +53,14 @@ async fn every_format_verifies_and_a_supported_cluster_version_restores() {
     order.file = dir.path().join("current.snapshot");
     fs::write(&order.file, TestRegistry::busy().save()).unwrap();
     let (inside, before) = verify(&order.file);
+    for (flag, mistyped) in [
+        ("--api: ", RestoreOptions { api_address: "n1.example".into(), ..order.clone() }),
+        ("--peer: ", RestoreOptions { peer_address: "n1 example:7401".into(), ..order.clone() }),
+        ("--admin: ", RestoreOptions { admin: "Vera Lee".into(), ..order.clone() }),
+    ] {
+        let refused = restore(&mistyped).await.unwrap_err().to_string();
+        assert!(refused.starts_with(flag), "{refused}");
+    }
     let made = restore(&order).await.unwrap();
     assert_eq!((made.from_revision, made.records), (before.revision.0, inside.records + 1));
     let again = restore(&order).await.unwrap_err().to_string();

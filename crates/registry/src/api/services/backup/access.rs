@@ -134,6 +134,7 @@ pub(super) fn seal_keys(
     sealed.map_err(|error| status::internal("encrypting a store's keys", &error))
 }
 
-fn keys_aad(store: &Name, url: &str) -> String {
+/// The associated data with which a store's keys are encrypted.
+pub(crate) fn keys_aad(store: &Name, url: &str) -> String {
     format!("backup_store/{store}/{url}")
 }

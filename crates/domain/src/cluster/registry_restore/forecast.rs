@@ -1,0 +1,200 @@
+//! Predicts what a recovery from one store brings back, and decides which groups the recovery takes over.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::found_store::{self, Inventory, Note};
+use crate::access::principal;
+use crate::access::role::Role;
+use crate::backup::restore::{self, window};
+use crate::backup::{Store, wal_archive};
+use crate::group::Group;
+use crate::ids::{Stamp, TenantId};
+use crate::machine::state::State;
+use crate::tenant::{Status, Tenant};
+use crate::values::{Name, Slug};
+
+/// The fleet in a registry backup, and what the store holds of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forecast {
+    pub cluster: String,
+    /// When the registry's backup was made.
+    pub saved: Stamp,
+    /// The store's region. The new group is in this region.
+    pub region: Name,
+    /// A name for the new group and its agent. No group, agent or WAL archive has had this name.
+    pub new_group: Name,
+    /// The old nodes' API addresses.
+    pub nodes: Vec<String>,
+    /// The old nodes' peer addresses.
+    pub peers: Vec<String>,
+    /// The names of the services that are enrolled.
+    pub services: Vec<String>,
+    /// The group with the most tenants in its WAL archive comes first.
+    pub groups: Vec<GroupForecast>,
+    pub notes: Vec<Note>,
+}
+
+/// One group of the old fleet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupForecast {
+    pub name: Name,
+    pub region: Name,
+    pub primary: Name,
+    pub is_external: bool,
+    /// The addresses of the members' PostgreSQL servers.
+    pub addresses: Vec<String>,
+    /// The major version of PostgreSQL that wrote the group's newest archive in the store.
+    pub postgres: Option<u32>,
+    /// An operator has changed the group's PostgreSQL settings.
+    pub has_settings: bool,
+    /// Sorted by slug.
+    pub tenants: Vec<TenantForecast>,
+}
+
+/// One tenant of the old fleet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantForecast {
+    pub id: TenantId,
+    pub slug: Slug,
+    pub source: Expected,
+}
+
+/// Where a tenant's data is expected to come from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Expected {
+    /// A WAL archive that ends at about this time.
+    Archive(Stamp),
+    Backup(Stamp),
+    /// The tenant's newest data is in the store with this name.
+    OtherStore(Name),
+    Nothing,
+    /// The tenant had this status, and so no complete database.
+    Unfinished(Status),
+}
+
+/// Why a recovery leaves a group alone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    External,
+    /// A server answers at this address of a member.
+    Answers(String),
+    OtherRegion,
+    /// The group's archive is of this major version, and the new group runs another version.
+    OtherVersion(u32),
+}
+
+/// Builds the forecast from a State that has [adopted](found_store::adopt) the store.
+pub fn of(state: &State, store: &Store, inventory: &Inventory, saved: Stamp, notes: Vec<Note>) -> Forecast {
+    let groups = state.groups.values().map(|group| of_group(state, group, &store.name, inventory));
+    let mut groups: Vec<GroupForecast> = groups.collect();
+    groups.sort_by_key(|group| {
+        let archived = group.tenants.iter().filter(|t| matches!(t.source, Expected::Archive(_)));
+        Reverse((archived.count(), group.tenants.len()))
+    });
+    let services = state.principals.values().filter(|p| p.role == Role::Service && !p.revoked);
+    Forecast {
+        cluster: state.cluster.name.clone(),
+        saved,
+        region: store.region.clone(),
+        new_group: unused_name(state, store, inventory),
+        nodes: state.nodes.values().map(|node| node.api.clone()).collect(),
+        peers: state.nodes.values().map(|node| node.peer.clone()).collect(),
+        services: services.filter_map(|p| p.id.rsplit('/').next()).map(str::to_owned).collect(),
+        groups,
+        notes,
+    }
+}
+
+fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -> GroupForecast {
+    let placed = state.placed.get(&group.name).into_iter().flatten();
+    let mut tenants: Vec<&Tenant> = placed.filter_map(|id| state.tenant(id).ok()).collect();
+    tenants.sort_by_key(|tenant| tenant.slug.as_str());
+    let of_tenant = |tenant: &Tenant| TenantForecast {
+        id: tenant.id.clone(),
+        slug: tenant.slug.clone(),
+        source: expected(state, tenant, store),
+    };
+    let endpoints = group.members.iter().flat_map(|member| member.facts.endpoints.iter());
+    let addresses = endpoints.map(|endpoint| match endpoint.host.contains(':') {
+        true => format!("[{}]:{}", endpoint.host, endpoint.port),
+        false => format!("{}:{}", endpoint.host, endpoint.port),
+    });
+    let mut archives = wal_archive::of(state, &group.name).iter().rev();
+    let found = archives.find_map(|archive| inventory.archives.get(&archive.at.folder()));
+    GroupForecast {
+        name: group.name.clone(),
+        region: group.region.clone(),
+        primary: group.primary.clone(),
+        is_external: state.is_external(&group.name),
+        addresses: addresses.collect(),
+        postgres: found.map(|found| found.postgres),
+        has_settings: state.group_configs.contains_key(&group.name),
+        tenants: tenants.into_iter().map(of_tenant).collect(),
+    }
+}
+
+/// Follows the choice that [`restore::recover`] makes.
+fn expected(state: &State, tenant: &Tenant, store: &Name) -> Expected {
+    let (group, status) = restore::origin(state, tenant);
+    if !matches!(status, Status::Active | Status::Suspended) {
+        return Expected::Unfinished(status);
+    }
+    let at = window::archive_to_end(state, tenant, &group);
+    if let Some(at) = at.as_ref().filter(|at| at.store != *store) {
+        return Expected::OtherStore(at.store.clone());
+    }
+    let archive = at.and_then(|at| wal_archive::find(state, &at));
+    let end = archive.and_then(|archive| archive.ranges().last()).map(|range| range.until);
+    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    let backup = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
+    match (end.filter(|end| *end >= arrived), backup) {
+        (Some(end), _) => Expected::Archive(end),
+        (None, Some(backup)) if backup.at.store == *store => Expected::Backup(backup.data_time),
+        (None, Some(backup)) => Expected::OtherStore(backup.at.store.clone()),
+        (None, None) => Expected::Nothing,
+    }
+}
+
+/// The first unused name among REGION-1, REGION-2 and so on. `db-N` is used if the region's name is too long.
+fn unused_name(state: &State, store: &Store, inventory: &Inventory) -> Name {
+    let archives = inventory.archives.keys().filter_map(|folder| found_store::reference(&store.name, folder));
+    let archived: BTreeSet<Name> = archives.map(|at| at.group).collect();
+    let is_unused = |name: &Name| {
+        !state.groups.contains_key(name)
+            && !state.principals.contains_key(&principal::agent_principal(state, name))
+            && !archived.contains(name)
+    };
+    let name = |prefix: &str, number: u32| Name::parse(&format!("{prefix}-{number}")).ok();
+    let mut names = (1..u32::MAX).filter_map(|n| name(store.region.as_str(), n).or_else(|| name("db", n)));
+    names.find(is_unused).unwrap_or_else(|| store.region.clone())
+}
+
+impl Forecast {
+    /// The major version of PostgreSQL that the new group needs. `answering` has the addresses at which a server
+    /// answers. `None` if no lost group has a WAL archive.
+    pub fn postgres(&self, answering: &BTreeSet<String>) -> Option<u32> {
+        let mut lost = self.groups.iter().filter(|group| self.obstacle(group, answering, None).is_none());
+        lost.find_map(|group| group.postgres)
+    }
+
+    /// Why a group is not recovered into a new group with the major version `postgres`. `None` if the group is lost,
+    /// and is recovered.
+    pub fn obstacle(
+        &self,
+        group: &GroupForecast,
+        answering: &BTreeSet<String>,
+        postgres: Option<u32>,
+    ) -> Option<Obstacle> {
+        let address = group.addresses.iter().find(|address| answering.contains(*address));
+        let other_version = group.postgres.filter(|own| postgres.is_some_and(|new| new != *own));
+        match (address, other_version) {
+            _ if group.is_external => Some(Obstacle::External),
+            (Some(address), _) => Some(Obstacle::Answers(address.clone())),
+            _ if group.region != self.region => Some(Obstacle::OtherRegion),
+            (None, version) => version.map(Obstacle::OtherVersion),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Lists the WAL archives and the tenants' backups in a store.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use reeve_domain::audit::store::layout::MARKER;
+use reeve_domain::backup::wal_archive::Range;
+use reeve_domain::backup::{Backup, BackupRef, Kind, Status};
+use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, Inventory, Note};
+use reeve_domain::values::Name;
+use reeve_domain::{BackupId, Stamp, State, TenantId};
+use reeve_keys::tenant_key;
+use reeve_storage::backup::pgbackrest::{ROOT, STANZA};
+use reeve_storage::backup::{self, Manifest, Repository};
+use reeve_storage::store::{Reason, Store, StoreError};
+
+use crate::keys::KeyRing;
+
+const TENANTS_AT_ONCE: usize = 16;
+
+pub(super) async fn take(store: &Store, url: &str) -> Result<Inventory, StoreError> {
+    let has_audit_records = store.read(MARKER).await?.is_some();
+    let mut inventory = Inventory { url: url.to_owned(), has_audit_records, ..Inventory::default() };
+    for folder in backup::folders(store, ROOT).await? {
+        if let Some(found) = archive(store, &folder).await? {
+            inventory.archives.insert(folder, found);
+        }
+    }
+    let tenants = backup::tenants(store).await?;
+    let tenants = tenants.iter().filter_map(|id| TenantId::parse(id).ok());
+    let listings = stream::iter(tenants).map(|tenant| backup_ids(store, tenant));
+    inventory.backups = listings.buffered(TENANTS_AT_ONCE).try_collect().await?;
+    Ok(inventory)
+}
+
+async fn backup_ids(store: &Store, tenant: TenantId) -> Result<(TenantId, BTreeSet<BackupId>), StoreError> {
+    let names = backup::backups(store, tenant.as_str()).await?;
+    Ok((tenant, names.iter().filter_map(|name| BackupId::parse(name).ok()).collect()))
+}
+
+/// Describes an archive from the names and times of its files, without pgBackRest. Returns `None` if the archive has
+/// no finished base backup.
+///
+/// ```text
+/// backup/reeve/LABEL/backup.manifest    written when a base backup ends
+/// archive/reeve/15-1/TIMELINE/SEGMENT   the folder's name begins with PostgreSQL's major version
+/// ```
+async fn archive(store: &Store, folder: &str) -> Result<Option<FoundArchive>, StoreError> {
+    let root = store.path(&format!("{ROOT}/{folder}"));
+    let prefix = format!("{root}/");
+    let mut bases = BTreeSet::new();
+    let mut newest: Option<(Stamp, u32)> = None;
+    let mut listing = store.objects().list(Some(&root));
+    while let Some(object) = listing.try_next().await.map_err(|error| StoreError::of_store(&error))? {
+        let written = Stamp(u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0));
+        let path: &str = object.location.as_ref();
+        let parts: Vec<&str> = path.strip_prefix(&prefix).unwrap_or_default().split('/').collect();
+        match parts[..] {
+            ["backup", STANZA, _, "backup.manifest"] => {
+                bases.insert(written);
+            }
+            ["archive", STANZA, server, _, _] => {
+                let postgres = server.split('-').next().and_then(|major| major.parse::<u32>().ok());
+                newest = newest.max(postgres.map(|postgres| (written, postgres)));
+            }
+            _ => {}
+        }
+    }
+    Ok(bases.first().zip(newest).map(|(from, (until, postgres))| FoundArchive {
+        postgres,
+        range: Range { from: *from, until: until.max(*from) },
+    }))
+}
+
+/// The complete backups that were taken after the registry's backup. `name` is the store's name in the registry. Adds a
+/// note for each tenant that has backups and that the registry does not know.
+pub(super) async fn newer_backups(
+    store: &Store,
+    name: &Name,
+    root: &KeyRing,
+    state: &State,
+    inventory: &Inventory,
+    notes: &mut Vec<Note>,
+) -> Result<Vec<Backup>, StoreError> {
+    let tenants = inventory.backups.keys().filter(|id| !state.tombstones.contains_key(*id));
+    let reads = stream::iter(tenants.clone())
+        .map(|id| manifests(store, root, id, found_store::unlisted_backups(state, id, inventory)));
+    let read: Vec<_> = reads.buffered(TENANTS_AT_ONCE).try_collect().await?;
+    let mut newer = Vec::new();
+    for (tenant, found) in tenants.zip(read) {
+        let Some(found) = found else {
+            let what = format!(
+                "the key of {tenant} in the store is missing or unreadable, so its newest backups are not used"
+            );
+            notes.push(Note::new(what, format!("put tenants/{tenant}/key back from a copy of the store")));
+            continue;
+        };
+        if state.tenants.contains_key(tenant) {
+            let backups = found.into_iter().map(|(id, manifest)| {
+                listed(BackupRef { store: name.clone(), owner: tenant.clone(), id }, &manifest)
+            });
+            newer.extend(backups.filter(|backup| found_store::is_newer(state, tenant, backup.data_time)));
+        } else if let Some((_, manifest)) = found.first() {
+            notes.push(Note::new(
+                format!(
+                    "the store has backups of {} ({tenant}), which the registry does not know",
+                    manifest.slug
+                ),
+                format!("reeve backup extract {} {tenant} --root-key FILE --out DUMP", inventory.url),
+            ));
+        }
+    }
+    Ok(newer)
+}
+
+/// The manifests of those backups in `ids` that are complete backups of the live database. Returns `None` if the
+/// tenant's key cannot be read.
+async fn manifests(
+    store: &Store,
+    root: &KeyRing,
+    tenant: &TenantId,
+    ids: Vec<BackupId>,
+) -> Result<Option<Vec<(BackupId, Manifest)>>, StoreError> {
+    if ids.is_empty() {
+        return Ok(Some(Vec::new()));
+    }
+    let wrapped = match backup::read_key(store, tenant.as_str()).await {
+        Err(error) if error.reason == Reason::NoKey => None,
+        wrapped => wrapped?,
+    };
+    let Some(keys) = wrapped.and_then(|wrapped| tenant_key::open(root, tenant, &wrapped).ok()) else {
+        return Ok(None);
+    };
+    let repository = Repository::new(store.clone(), tenant.as_str(), &keys.current);
+    let repository = keys.others.iter().fold(repository, |repository, key| repository.with_other_key(key));
+    let mut found = Vec::new();
+    for id in ids {
+        match repository.find(id.as_str()).await {
+            Ok(Some(manifest)) if !manifest.is_point_in_time => found.push((id, manifest)),
+            Err(error) if !matches!(error.reason, Reason::Damaged | Reason::NoKey) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(Some(found))
+}
+
+fn listed(at: BackupRef, manifest: &Manifest) -> Backup {
+    let data_time = Stamp(manifest.data_time_micros.unsigned_abs() / 1_000);
+    Backup {
+        at,
+        kind: Kind::Scheduled,
+        status: Status::Verified,
+        data_time,
+        verified: data_time,
+        size_bytes: manifest.parts.stored_bytes,
+        database_bytes: manifest.database_bytes,
+        rows: manifest.rows(),
+        schema_version: manifest.schema_version,
+        applied_version: None,
+        load: None,
+        copied: false,
+    }
+}

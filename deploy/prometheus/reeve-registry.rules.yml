@@ -276,18 +276,20 @@ groups:
           description: "A loss of records would go unnoticed. `reeve audit status` shows why."
           runbook_url: docs/runbooks/AuditStoreNotVerified.md
 
-      # Only if backups are scheduled. A node that cannot list the backup store exports 0, so the newest value counts.
+      # The first condition covers `backup.every_ms`. A node that cannot list the store exports 0, so the newest value
+      # counts. The second condition covers automatic backups.
       - alert: RegistryBackupStale
         expr: |
           time() - max by (job) (reeve_registry_backup_last_success_timestamp_seconds)
             > 2 * max by (job) (reeve_registry_backup_every_seconds)
             and max by (job) (reeve_registry_backup_every_seconds) > 0
+            or max by (job) (reeve_registry_backup_waiting_seconds) > 7200
         for: 10m
         labels:
           severity: critical
         annotations:
           summary: The registry {{ $labels.job }} is not backed up
-          description: No backup has been stored and verified for twice the backup interval.
+          description: No backup has been stored and verified for twice the backup interval, by default for two hours. `reeve status` shows the age and the cause.
           runbook_url: docs/runbooks/RegistryBackupStale.md
 
       # A node's certificate lasts 7 days and is renewed halfway. A CA's is not renewed automatically.

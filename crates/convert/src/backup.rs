@@ -34,6 +34,8 @@ pub fn store(state: &State, from: &Store, now: Stamp) -> v1::Store {
         backups,
         size_bytes,
         copy: super::backup_store::copy_status(state, from, now),
+        no_registry_backups: state.stores_without_registry.contains(&from.name),
+        registry_backups: None,
     }
 }
 

@@ -536,7 +536,31 @@ tests:
               job: reeve-registry
             exp_annotations:
               summary: The registry reeve-registry is not backed up
-              description: No backup has been stored and verified for twice the backup interval.
+              description: No backup has been stored and verified for twice the backup interval, by default for two hours. `reeve status` shows the age and the cause.
+              runbook_url: docs/runbooks/RegistryBackupStale.md
+
+  # Automatic backups: nothing changes for three hours, and then a change waits.
+  - interval: 1m
+    input_series:
+      - series: 'reeve_registry_backup_every_seconds{job="reeve-registry", instance="n1"}'
+        values: '0x400'
+      - series: 'reeve_registry_backup_last_success_timestamp_seconds{job="reeve-registry", instance="n1"}'
+        values: '60x400'
+      - series: 'reeve_registry_backup_waiting_seconds{job="reeve-registry", instance="n1"}'
+        values: '0x179 0+60x220'
+    alert_rule_test:
+      - eval_time: 290m
+        alertname: RegistryBackupStale
+        exp_alerts: []
+      - eval_time: 320m
+        alertname: RegistryBackupStale
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: reeve-registry
+            exp_annotations:
+              summary: The registry reeve-registry is not backed up
+              description: No backup has been stored and verified for twice the backup interval, by default for two hours. `reeve status` shows the age and the cause.
               runbook_url: docs/runbooks/RegistryBackupStale.md
 
   # Nobody asked for backups.

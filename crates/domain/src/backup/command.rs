@@ -7,7 +7,7 @@ use super::retention::{expire, remove};
 use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
 use crate::audit::detail;
 use crate::backup::mask::copy;
-use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
 use crate::machine::refusal::Refusal;
@@ -117,15 +117,18 @@ impl Command {
             Command::AddStore(order) =>
                 Description::new(RELEASE_0_1, "store.add", on_fleet(ChangeCluster), Effect::AddsStore(order))
                     .since_if(RELEASE_0_2, order.copy_of.is_some())
+                    .since_if(RELEASE_0_4, order.registry_backups.is_some())
                     .detail(move || match &order.copy_of {
                         Some(original) => format!("{} as a copy of {original}", order.url),
                         None => format!("{} in {}", order.url, order.region),
                     }),
             Command::RemoveStore(order) =>
                 Description::new(RELEASE_0_1, "store.remove", on_fleet(ChangeCluster), Effect::Store(&order.name))
+                    .since_if(RELEASE_0_4, order.holds_registry_backups)
                     .detail(move || if order.force { "forced" } else { "" }.to_owned()),
             Command::CheckStore(order) =>
                 Description::new(RELEASE_0_2, "store.check", on_fleet(ChangeCluster), Effect::AddsStore(order))
+                    .since_if(RELEASE_0_4, order.registry_backups.is_some())
                     .detail(move || format!("{} in {}", order.url, order.region)),
             Command::ReportStoreCheck(report) =>
                 Description::new(RELEASE_0_2, "store.check_report", Requirement::Agent(&report.agent), Effect::Plain)

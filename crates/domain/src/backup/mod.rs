@@ -10,6 +10,7 @@ pub mod deleted;
 pub mod export;
 pub mod mask;
 pub mod policy;
+pub mod registry;
 pub mod restore;
 pub mod retention;
 pub mod schedule;

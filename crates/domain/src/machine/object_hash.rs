@@ -71,7 +71,11 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
             return digest::of(&(&change.resource, &state.store_checks, &state.store_copies));
         }
         let catalog = change.tenant.as_ref().and_then(|id| state.backups.get(id));
-        return digest::of(&(&change.resource, &state.backup_stores, state.backup_policy, catalog));
+        let hash = digest::of(&(&change.resource, &state.backup_stores, state.backup_policy, catalog));
+        return match state.stores_without_registry.is_empty() {
+            true => hash,
+            false => digest::of(&(ByteArray::new(hash), &state.stores_without_registry)),
+        };
     }
     if let Some(id) = change.resource.strip_prefix(rollout::RESOURCE_PREFIX) {
         return digest::of(&(&change.resource, rollout::find(state, id).ok().map(Rollout::hash)));

@@ -142,6 +142,11 @@ impl Builder {
         self
     }
 
+    /// Lets the registry back itself up into the first backup store, as a real cluster does.
+    pub fn registry_backups(self) -> Builder {
+        self.node_env(super::node_template::AUTOMATIC_BACKUPS, "true")
+    }
+
     /// Sets an environment variable for one node.
     pub fn node_env_of(mut self, node: u64, key: &str, value: &str) -> Builder {
         self.node_env.push((Some(node), key.to_owned(), value.to_owned()));

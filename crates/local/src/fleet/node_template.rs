@@ -12,11 +12,14 @@ use crate::node::{Node, NodeSpec};
 use crate::port_plan::{NodePorts, PortPlan, local};
 use crate::system::pid_file::PidFile;
 
+/// The variable for the setting `backup.automatic`.
+pub(super) const AUTOMATIC_BACKUPS: &str = "REEVE_REGISTRY_BACKUP__AUTOMATIC";
+
 /// The settings that all nodes of a fleet share. The fleet keeps them so that it can add nodes later.
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
-    /// False if the program may be from an older release, which does not know the `[web]` settings.
+    /// False if the program may be from an older release, which does not know the settings in `env_of`.
     pub(super) serves_web: bool,
     /// Environment variables: the node's id (`None` for all nodes), the key and the value.
     pub(super) env: Vec<(Option<u64>, String, String)>,
@@ -79,14 +82,17 @@ impl NodeTemplate {
     ///
     /// The web listener is configured through variables because the configuration file may have no `[web]` settings.
     /// That is the case if an earlier release created the fleet.
+    ///
+    /// Automatic registry backups are off unless the builder turns them on, because tests inspect and damage stores.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
-        let web = [
+        let defaults = [
+            (AUTOMATIC_BACKUPS.to_owned(), "false".to_owned()),
             ("REEVE_REGISTRY_WEB__LISTEN".to_owned(), local(node.web)),
             ("REEVE_REGISTRY_WEB__PLAIN_HTTP".to_owned(), "true".to_owned()),
         ];
         let meant = self.env.iter().filter(|(who, ..)| who.is_none_or(|who| who == node.id));
         let meant = meant.map(|(_, key, value)| (key.clone(), value.clone()));
-        web.into_iter().filter(|_| self.serves_web).chain(meant).collect()
+        defaults.into_iter().filter(|_| self.serves_web).chain(meant).collect()
     }
 }
 

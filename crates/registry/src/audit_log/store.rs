@@ -10,24 +10,19 @@ use prost::Message;
 use reeve_domain::audit;
 use reeve_domain::audit::checkpoint::Lock;
 use reeve_domain::audit::store::{Order, UsedStore, layout, regional};
-use reeve_domain::tenant::erasure::erase;
 use reeve_domain::values::Name;
 use reeve_domain::{State, backup};
 use reeve_proto::v1;
-use reeve_storage::store::{Inline, Location, ObjectLock, Put, S3Settings, Store, StoreError};
+use reeve_storage::store::{ObjectLock, Put, Store, StoreError};
 
 use crate::NodeContext;
-use crate::api::store_message;
 use crate::authority::FLEET_AUDIT_KEY;
+use crate::node::stores;
 
 /// The size of the largest object that the registry reads. No agent's segment is this large. Without the limit, anyone
 /// who can write to the store could exhaust the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
-/// The subfolders in which agents keep backups and WAL. Until the registry has written its marker file to a folder
-/// store, these subfolders are the only sign that the store is mounted.
-const BACKUPS_FOLDER: &str = "tenants/";
-const ARCHIVES_FOLDER: &str = "instances/";
 
 /// An open store. Its error messages include its name.
 #[derive(Clone)]
@@ -84,10 +79,9 @@ async fn open_to_write(
     match regional::all(state).iter().any(|known| known.url == chosen.url) {
         true => store.check_mounted(layout::MARKER)?,
         false => {
-            if erase::has_backups(state, &chosen.name) {
-                store.check_mounted(BACKUPS_FOLDER)?;
-            } else if backup::wal_archive::has_archives(state, &chosen.name) {
-                store.check_mounted(ARCHIVES_FOLDER)?;
+            // Until the marker is written, the agents' data is the only sign that the store is mounted.
+            if let Some(folder) = stores::agents_folder(state, &chosen.name) {
+                store.check_mounted(folder)?;
             }
             store.create(layout::MARKER, MARKER_TEXT.into()).await?;
         }
@@ -110,33 +104,7 @@ pub(crate) fn open_used(node: &NodeContext, state: &State, used: &UsedStore) -> 
 
 fn open(node: &NodeContext, state: &State, store: &backup::Store) -> Result<AuditStore, String> {
     let failed = |why: String| format!("store {}: {why}", store.name);
-    let location = Location::parse(&store.url).map_err(failed)?;
-    if let Location::Folder(path) = &location
-        && !path.is_dir()
-    {
-        let (path, id) = (path.display(), node.node_id);
-        return Err(failed(format!("{path} is not a folder on node {id}; mount it there")));
-    }
-    let access =
-        store_message(&node.authority, store).map_err(|status| failed(status.message().to_owned()))?;
-    let options = access.s3.unwrap_or_default();
-    let mut settings = S3Settings {
-        endpoint: options.endpoint,
-        path_style: !options.virtual_hosted,
-        instance_role: options.instance_role,
-        checksum: !options.skip_checksum,
-        allow_plain_http: options.allow_plain_http,
-        ..S3Settings::default()
-    };
-    if !options.region.is_empty() {
-        settings.region = options.region;
-    }
-    let inline = Inline {
-        keys: access.keys.map(|keys| (keys.access_key.into(), keys.secret_key.into())),
-        ca_pem: options.ca_pem,
-    };
-    let objects =
-        Store::open_with(&location, &settings, &inline).map_err(|error| failed(error.to_string()))?;
+    let objects = stores::open(node, store).map_err(|error| failed(error.what))?;
     let sealed = state.cluster.audit_key.as_ref();
     let secret = sealed.and_then(|sealed| node.authority.open(sealed, FLEET_AUDIT_KEY).ok());
     let secret = secret.ok_or_else(|| failed("the fleet's audit key cannot be decrypted".to_owned()))?;
@@ -151,17 +119,9 @@ impl AuditStore {
         AuditStore { name, store, key, retention }
     }
 
-    /// Checks that a folder store is mounted. Otherwise records written to its mount point would land on this node's
-    /// own disk.
     fn check_mounted(&self, expected: &str) -> Result<(), String> {
-        match self.store.folder() {
-            Some(folder) if !folder.join(expected).exists() => Err(format!(
-                "store {}: {} has no {expected} on this node; mount the same folder on every registry node",
-                self.name,
-                folder.display()
-            )),
-            _ => Ok(()),
-        }
+        stores::check_mounted(&self.store, expected)
+            .map_err(|error| format!("store {}: {}", self.name, error.what))
     }
 
     /// Whether the store's objects are written under S3 Object Lock.

@@ -12,6 +12,7 @@
 //! root key. Without the root key, a file reveals only its size. The sum is the SHA-256 of everything before it.
 
 mod agent_records;
+pub mod automatic;
 mod check;
 mod chunk_writer;
 mod extract;

@@ -1,20 +1,19 @@
-//! Takes scheduled backups. Only the leader takes them, so that only one backup runs at a time.
+//! Takes the backups that `backup.every_ms` schedules. Only the leader takes them, so that only one runs at a time.
 //!
 //! The time of the next backup is computed from the backups in the store, so a new leader continues the same schedule.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-use reeve_domain::Command;
-use reeve_domain::Revision;
 use reeve_domain::machine::command::AuditOnly;
+use reeve_domain::{Command, Revision, State};
 use reeve_storage::store::{Reason, StoreError, error_chain};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::store::diagnosis::{Cause, Diagnosis};
-use super::store::{BackupStore, BackupStoreError, Slot, SlotOutcome};
+use super::store::{BackupStore, BackupStoreError, Inventory, Slot, SlotOutcome};
 use super::{BackupSource, header};
 use crate::archive::LIMIT_MAX;
 use crate::config::Backup;
@@ -145,25 +144,11 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     response.outcome.map_err(|refusal| ScheduleError::Unsaid(refusal.to_string()))?;
 
     let state = node.consensus.published().state.clone();
-    let header = header(&state, node.node_id.0, SystemTime::now());
-    let archive = node.archive.clone();
-    let kept = store
-        .keep(node.authority.root(), header, slot, move |save| {
-            save(BackupSource {
-                state: &state,
-                changes: &mut |from: Revision| Ok(archive.changes(from, LIMIT_MAX)?),
-                on_progress: &mut |_| {},
-            })
-        })
-        .await?;
+    let kept = write(node, &store, state, slot).await?;
     let seen = store.inventory().await?;
     tell(node, seen.newest());
     let gone = store.tidy(&seen, settings.keep, oldest(settings)).await?;
-    let swept = store.sweep_uploads(&seen).await.unwrap_or_else(|error| {
-        // The backup has succeeded anyway.
-        warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");
-        0
-    });
+    let swept = sweep(&store, &seen).await;
     match kept {
         SlotOutcome::Ours(name) => info!(
             name,
@@ -177,9 +162,37 @@ async fn round(node: &NodeContext, settings: &Backup) -> Result<(), ScheduleErro
     Ok(())
 }
 
+/// Writes a backup of `state`, verifies it and marks it complete.
+pub(super) async fn write(
+    node: &NodeContext,
+    store: &BackupStore,
+    state: State,
+    slot: Slot,
+) -> Result<SlotOutcome, BackupStoreError> {
+    let header = header(&state, node.node_id.0, SystemTime::now());
+    let archive = node.archive.clone();
+    store
+        .keep(node.authority.root(), header, slot, move |save| {
+            save(BackupSource {
+                state: &state,
+                changes: &mut |from: Revision| Ok(archive.changes(from, LIMIT_MAX)?),
+                on_progress: &mut |_| {},
+            })
+        })
+        .await
+}
+
+/// Aborts abandoned uploads, and returns their number. A failure is only logged, because the backup has succeeded.
+pub(super) async fn sweep(store: &BackupStore, seen: &Inventory) -> usize {
+    store.sweep_uploads(seen).await.unwrap_or_else(|error| {
+        warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");
+        0
+    })
+}
+
 /// Fails if the newest backup is dated in the future. A node with a wrong clock can write such a backup, and no
 /// further backup would be due until after that date.
-fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
+pub(super) fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreError> {
     match newest {
         Some(slot) if slot.0 > now_ms.saturating_add(AHEAD_MAX_MS) => Err(StoreError::new(
             Reason::ClockSkew,

@@ -9,11 +9,13 @@ use super::Error;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// The interval between backups, at least 1 s. 0: no backups.
+    /// Back up into a backup store, hourly and after important changes. Ignored if `url` is set.
+    pub automatic: bool,
+    /// The interval between backups to `url`, at least 1 s. 0: no backups to `url`.
     pub every_ms: u64,
-    /// The number of backups to keep, 1 to 4000.
+    /// The number of backups to keep at `url`, 1 to 4000.
     pub keep: usize,
-    /// Backups older than this are deleted, except the newest. 0: no age limit.
+    /// Backups at `url` that are older than this are deleted, except the newest. 0: no age limit.
     pub keep_ms: u64,
     /// Where backups are stored: `s3://bucket/prefix` or `file:///a/folder`. A folder should be on another
     /// machine and mounted on every node.
@@ -27,6 +29,7 @@ pub struct Backup {
 impl Default for Backup {
     fn default() -> Backup {
         Backup {
+            automatic: true,
             every_ms: 0,
             keep: 48,
             keep_ms: 0,
@@ -38,7 +41,12 @@ impl Default for Backup {
 }
 
 impl Backup {
-    /// How long a backup is kept, assuming that later backups succeed. `None` if no backups are scheduled.
+    /// Whether the registry backs itself up into a backup store.
+    pub fn is_automatic(&self) -> bool {
+        self.automatic && self.url.is_empty()
+    }
+
+    /// How long a backup at `url` is kept, assuming that later backups succeed. `None` if no backups go there.
     pub fn kept_ms(&self) -> Option<u64> {
         let by_count = self.every_ms.saturating_mul(self.keep as u64);
         let kept = if self.keep_ms == 0 { by_count } else { by_count.min(self.keep_ms) };

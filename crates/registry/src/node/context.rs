@@ -43,6 +43,8 @@ pub struct NodeContext {
     pub webhooks: crate::webhooks::WebhookTracker,
     /// The audit settings, and the audit records that have yet to be written to the audit store.
     pub audit_log: crate::audit_log::AuditLog,
+    /// What this node has seen of the registry's automatic backups.
+    pub automatic_backups: crate::backup::automatic::AutomaticBackups,
     /// Primaries' latest reports on change streams.
     pub streams: Arc<parking_lot::Mutex<reeve_domain::stream::cdc::report::Observations>>,
     /// Counts repeated refusals until they are written as one summary.

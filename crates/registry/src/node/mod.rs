@@ -7,6 +7,7 @@ pub mod peer_rpc;
 pub mod probes;
 pub mod scrub;
 pub(crate) mod shutdown;
+pub(crate) mod stores;
 mod web;
 
 use std::panic::resume_unwind;
@@ -128,6 +129,7 @@ fn spawn_loops(
     let alerts = config.alerts.with_console(config.web_url());
     tasks.spawn(notify::run(node.clone(), alerts, stop.clone()));
     tasks.spawn(backup::schedule::run(node.clone(), config.backup.clone(), stop.clone()));
+    tasks.spawn(backup::automatic::run(node.clone(), config.backup.deadline_ms, stop.clone()));
 }
 
 /// This node's id, from the configuration, the bootstrap file or the file that `join` saved.
@@ -254,6 +256,7 @@ async fn build(
         )),
         replication: ReplicationTracker::new(consensus.clone()),
         audit_log,
+        automatic_backups: backup::automatic::AutomaticBackups::new(config.backup.is_automatic()),
         refusals: Default::default(),
         terms: AgeLimits { credential_ms: config.rotation.every_ms },
         consensus,

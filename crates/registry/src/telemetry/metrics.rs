@@ -126,6 +126,7 @@ pub struct Metrics {
     /// Whether the backup store has been listed yet. Until then, 0 in `backup_last_success` means unknown. Not
     /// exported.
     pub backup_store_listed: AtomicBool,
+    pub backup_waiting_seconds: Gauge,
     pub backup_failures: Counter,
     backup_failing: GaugeTable<1>,
     /// The current backup failure. Only its reason is exported.
@@ -341,12 +342,17 @@ impl Metrics {
             backup_every_seconds: add(
                 to,
                 "registry_backup_every_seconds",
-                "Interval between registry backups; 0 if none are scheduled",
+                "Interval between registry backups; 0 unless backup.every_ms is set",
             ),
             backup_last_success: add(
                 to,
                 "registry_backup_last_success_timestamp_seconds",
                 "When the newest verified registry backup was taken; 0 before the first",
+            ),
+            backup_waiting_seconds: add(
+                to,
+                "registry_backup_waiting_seconds",
+                "How long a change has waited for an automatic registry backup; 0 except on the leader",
             ),
             backup_failures: add(
                 to,

@@ -79,6 +79,12 @@ impl Store {
         }
     }
 
+    /// The objects in one subfolder of this store. The subfolder is created by the first write.
+    pub fn below(self, subfolder: &str) -> Store {
+        let prefix = Some(self.path(subfolder));
+        Store { prefix, ..self }
+    }
+
     /// The client that gets, puts, lists and deletes objects. The client does not add the store's prefix, so build its
     /// paths with [`Store::path`].
     pub fn objects(&self) -> &dyn ObjectStore {
@@ -144,7 +150,10 @@ impl Store {
     ) -> Result<usize, StoreError> {
         match &self.backend {
             Backend::Folder(folder) => {
-                let path = folder.path().to_owned();
+                let mut path = folder.path().to_owned();
+                if let Some(prefix) = &self.prefix {
+                    path.push(prefix.to_string());
+                }
                 tokio::task::spawn_blocking(move || folder::abort_uploads(&path, is_abandoned))
                     .await
                     .map_err(|error| StoreError::new(Reason::Other, error.to_string()))?

@@ -108,6 +108,7 @@ fn add_store() -> RpcSpec {
         ("pitr_days", COUNT),
         ("copy_of", EMPTY_OR_NOT),
         ("check_only", ANY),
+        ("registry_backups", ANY),
     ];
     change("BackupService/AddStore", base, Reason::RegionUnknown, fields)
 }

@@ -1,5 +1,7 @@
 //! Output for backup stores, policies and backups.
 
+use std::time::SystemTime;
+
 use reeve_client::v1;
 use serde::Serialize;
 
@@ -24,6 +26,51 @@ pub struct Store {
     /// Set if this store is a copy of another store.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<StoreCopy>,
+    /// Whether the store may not hold the registry's own backups.
+    no_registry_backups: bool,
+    /// Set if the store gets the registry's own backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    registry_backups: Option<RegistryBackups>,
+}
+
+#[derive(Serialize)]
+struct RegistryBackups {
+    /// False until the responding node has listed the store.
+    listed: bool,
+    newest_time: String,
+    newest_age_ms: Option<u64>,
+    waited_ms: u64,
+    overdue: bool,
+    error: String,
+}
+
+impl RegistryBackups {
+    fn of(status: v1::RegistryBackupStatus) -> RegistryBackups {
+        let newest = status.newest_time.and_then(|time| SystemTime::try_from(time).ok());
+        RegistryBackups {
+            listed: status.listed,
+            newest_time: time(status.newest_time),
+            newest_age_ms: newest.map(|time| time.elapsed().unwrap_or_default().as_millis() as u64),
+            waited_ms: status.waited.map_or(0, ago_ms),
+            overdue: status.overdue,
+            error: status.error,
+        }
+    }
+
+    fn summary(&self) -> String {
+        let mut text = match self.newest_age_ms {
+            Some(age_ms) => format!("the newest is {} old", crate::output::rough(age_ms)),
+            None if self.listed => "there is none yet".to_owned(),
+            None => "they are not checked yet".to_owned(),
+        };
+        if self.overdue {
+            text = format!("{text}; changes have waited for {}", crate::output::rough(self.waited_ms));
+        }
+        match self.error.as_str() {
+            "" => text,
+            error => format!("{text}; the last attempt failed in {error}"),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -70,11 +117,22 @@ impl From<v1::Store> for Store {
                 behind_ms: copy.behind.map_or(0, ago_ms),
                 error: copy.error,
             }),
+            no_registry_backups: store.no_registry_backups,
+            registry_backups: store.registry_backups.map(RegistryBackups::of),
         }
     }
 }
 
 impl Store {
+    /// A sentence about the registry's own backups, if there is anything to report.
+    fn registry_note(&self) -> Option<String> {
+        let name = &self.name;
+        match &self.registry_backups {
+            Some(backups) => Some(format!("{name} gets the registry's backups; {}", backups.summary())),
+            None => self.no_registry_backups.then(|| format!("{name} may not hold the registry's backups")),
+        }
+    }
+
     fn wal(&self) -> String {
         match self.pitr_days {
             0 => "off".to_owned(),
@@ -93,6 +151,7 @@ impl Show for Store {
             ("gets new backups", yes_or_no(self.current)),
             ("copy of", self.copy.as_ref().map(|copy| copy.of.clone()).unwrap_or_default()),
             ("WAL archive", self.wal()),
+            ("registry backups", if self.no_registry_backups { "not allowed" } else { "" }.to_owned()),
         ])
     }
 }
@@ -141,9 +200,9 @@ impl Show for Stores {
             "no stores, so no tenant is backed up; add one with `reeve backup store add URL --region REGION`",
         );
         let copies = self.stores.iter().filter_map(|store| Some((&store.name, store.copy.as_ref()?)));
-        copies.fold(page, |page, (name, copy)| {
-            page.and(Page::sentences(format!("{name} is {}", copy.summary())))
-        })
+        let copies = copies.map(|(name, copy)| format!("{name} is {}", copy.summary()));
+        let notes = copies.chain(self.stores.iter().filter_map(Store::registry_note));
+        notes.fold(page, |page, note| page.and(Page::sentences(note)))
     }
 }
 

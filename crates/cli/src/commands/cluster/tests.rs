@@ -115,6 +115,38 @@ fn a_backup_is_reported_overdue_only_after_a_node_has_listed_the_backup_store() 
     assert_eq!(backup_alarms(&[3]), [("backup_overdue", Level::Warning)]);
 }
 
+#[test]
+fn automatic_backups_are_reported_if_they_are_missing_or_if_changes_have_waited() {
+    let reported = |status: Option<v1::RegistryBackupStatus>, backup_store_needed: bool| {
+        let change = |_, response: &mut v1::GetClusterResponse| {
+            let stats = response.vitals.as_mut().unwrap();
+            (stats.backup_every, stats.backup_store_needed) = (None, backup_store_needed);
+            stats.registry_backups = status.iter().cloned().collect();
+        };
+        let alarm = alarms(&picture(change, &[])).into_iter().find(|alarm| alarm.kind.contains("backup"));
+        alarm.map_or_else(String::new, |alarm| format!("{:?}: {}", alarm.level, alarm.what))
+    };
+    let status = |listed, newest_time, overdue| {
+        let (store, waited) = ("vn".to_owned(), Some(seconds(3 * 3_600)));
+        Some(v1::RegistryBackupStatus { store, listed, newest_time, waited, overdue, error: String::new() })
+    };
+    let old = at(NOW - 5 * 3_600);
+    for (status, needed, expected) in [
+        (None, false, "Note: no backup is scheduled"),
+        (None, true, "Warning: the registry is not backed up: no backup store may hold its backups"),
+        (status(false, None, false), false, "Note: the registry's backups in store vn are not checked yet"),
+        (status(true, None, true), false, "Warning: store vn has no backup of the registry yet"),
+        (status(true, old, false), false, ""),
+        (
+            status(true, old, true),
+            false,
+            "Warning: the registry's newest backup in store vn is 5 h old, and changes have waited for 3 h",
+        ),
+    ] {
+        assert_eq!(reported(status, needed), expected);
+    }
+}
+
 /// The alarms that result from changing one node's status.
 fn found(change: impl Fn(&mut v1::Vitals)) -> Vec<(&'static str, u64)> {
     let change = |id: u64, response: &mut v1::GetClusterResponse| {

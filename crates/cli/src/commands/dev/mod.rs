@@ -168,6 +168,7 @@ async fn start(args: &Args) -> Result<Fleet> {
         .nodes(args.nodes)
         .regions(args.regions.clone())
         .members(args.members.into())
+        .registry_backups()
         .restart(RestartPolicy::Everybody)
         .on_stage(stage_done);
     if args.has_external_group() {

@@ -6,7 +6,8 @@ pub mod copy;
 use serde::{Deserialize, Serialize};
 
 use super::{RESOURCE_PREFIX, policy, wal_archive};
-use crate::audit::store::regional;
+use crate::audit::store::{choose as audit_store, regional};
+use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Revision, Stamp, TenantId};
 use crate::machine::operation::Operation;
 use crate::machine::refusal::Refusal;
@@ -70,6 +71,10 @@ pub struct Add {
     /// existing store: a copy stays a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Name>,
+    /// Whether the store may hold the registry's own backups. `None`: true for a new store, and unchanged for an
+    /// existing one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registry_backups: Option<bool>,
 }
 
 /// Removes a store from the registry. Nothing in it is deleted.
@@ -80,6 +85,10 @@ pub struct Remove {
     /// Remove the store even if it holds backups. Those backups are dropped from the catalog, unless the store's copy
     /// has them.
     pub force: bool,
+    /// Whether the registry backs itself up into the store. The proposing node sets this field, because the answer
+    /// depends on the node's settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_registry_backups: bool,
 }
 
 /// The store that receives a region's new backups.
@@ -126,7 +135,13 @@ pub fn get<'a>(state: &'a State, name: &Name) -> Result<&'a Store, Refusal> {
 }
 
 pub(super) fn add(state: &mut State, at: Stamp, order: Add) -> Result<Change, Refusal> {
+    let registry_backups = order.registry_backups;
     let (store, original) = validate(state, at, order)?;
+    if registry_backups == Some(false) {
+        state.stores_without_registry.insert(store.name.clone());
+    } else if registry_backups == Some(true) {
+        state.stores_without_registry.remove(&store.name);
+    }
     let change = changed(&store.name);
     state.store_checks.remove(&store.name);
     copy::added(state, &store, original);
@@ -177,13 +192,18 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         let why = format!("operation {} is using it; wait for that, or cancel it", operation.id);
         return Err(Refusal::field("store", why));
     }
+    let own_data = registry_data(state, order).filter(|_| !order.force);
+    let needs_force = |why: String| match own_data {
+        Some(data) => Refusal::field("store", format!("{why}; the store also holds {data}")),
+        None => Refusal::field("store", why),
+    };
     // With `--force`, the copy replaces the store, and anything that is not yet copied is dropped from the catalog.
     if let Some(copy) = copy::copy_of(state, name).filter(|_| !order.force) {
         let why = format!(
             "store {} is its copy; use --force to let that take its place, with what has been copied so far",
             copy.name
         );
-        return Err(Refusal::field("store", why));
+        return Err(needs_force(why));
     }
     let audited = regional::present(state).find(|(_, used)| used.url == store.url);
     if let Some((region, _)) = audited.filter(|_| !order.force) {
@@ -191,7 +211,7 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
             "it is the audit store of region {region}; choose another with `reeve audit set --regional-store`, or use \
              --force to let that region's records wait"
         );
-        return Err(Refusal::field("store", why));
+        return Err(needs_force(why));
     }
     let stored = state.backups.iter().filter(|(_, catalog)| {
         let mut backups = catalog.backups.iter();
@@ -208,12 +228,16 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
              the catalog",
             stored.len()
         );
-        return Err(Refusal::field("store", why));
+        return Err(needs_force(why));
     }
     if let Some(group) = wal_archive::groups_in(state, name).next().filter(|_| !order.force) {
         let why = format!(
             "it holds the WAL archive of group {group}; add another store and let it expire, or use --force to give it up"
         );
+        return Err(needs_force(why));
+    }
+    if let Some(data) = own_data {
+        let why = format!("it holds {data}; use --force to remove it anyway, and keep its files");
         return Err(Refusal::field("store", why));
     }
     copy::removed(state, &store);
@@ -225,7 +249,20 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
         });
     }
     state.backup_stores.remove(name);
+    state.stores_without_registry.remove(name);
     Ok(changed(name))
+}
+
+/// Names what the registry itself writes to the store that `order` removes.
+fn registry_data(state: &State, order: &Remove) -> Option<&'static str> {
+    let is_audit_store = state.cluster.version >= RELEASE_0_4
+        && audit_store(state, "").is_ok_and(|store| store.name == order.name);
+    match (order.holds_registry_backups, is_audit_store) {
+        (true, true) => Some("the registry's backups and the fleet's audit records"),
+        (true, false) => Some("the registry's backups"),
+        (false, true) => Some("the fleet's audit records"),
+        (false, false) => None,
+    }
 }
 
 fn changed(name: &Name) -> Change {

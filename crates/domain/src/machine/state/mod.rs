@@ -187,6 +187,9 @@ pub struct State {
     /// The stores that are copies of others. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub store_copies: OrdMap<Name, backup::store::copy::StoreCopy>,
+    /// The stores that may not hold the registry's own backups. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    pub stores_without_registry: OrdSet<Name>,
     /// The backup policy for tenants without a policy of their own. Left out while the built-in policy applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<backup::Policy>,

@@ -349,7 +349,8 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
         None => (Fate::NotChecked, "this node schedules no backups"),
     };
     let what = "backups from before the erasure hold the tenant's names, encrypted passwords and encrypted audit key";
-    entry("registry backups", fate, format!("{what}; {why}"))
+    let others = "backups in a former location, or from before a restore of the registry, never expire";
+    entry("registry backups", fate, format!("{what}; {why}; {others}"))
 }
 
 /// The entries for saved copies of the tenant's keys. Such a copy can still be decrypted with the cluster keys that

@@ -78,7 +78,9 @@ fn a_regional_store_has_no_fallback_and_the_residency_check_includes_earlier_sto
     world.hold(1, true);
     expect(&world, "residency", Outcome::Failed, "audit store eu");
 
-    let remove = |force| backup::Command::RemoveStore(store::Remove { name: name("vn"), force });
+    let remove = |force| {
+        backup::Command::RemoveStore(store::Remove { name: name("vn"), force, holds_registry_backups: false })
+    };
     assert_refused(world.backup(remove(false)), "audit store of region vn");
     world.backup(remove(true)).unwrap();
     assert!(chosen(&world, "vn").unwrap_err().contains("was removed"));

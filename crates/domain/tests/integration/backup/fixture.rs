@@ -58,6 +58,7 @@ pub fn folder_store(store: &str, region: &str) -> store::Add {
         s3: None,
         pitr_days: Some(0),
         copy_of: None,
+        registry_backups: None,
     }
 }
 

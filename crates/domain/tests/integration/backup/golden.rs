@@ -37,6 +37,14 @@ fn bucket() -> Backup {
     })
 }
 
+fn remove_store(holds_registry_backups: bool) -> Backup {
+    Backup::RemoveStore(store::Remove { name: name("vn"), force: true, holds_registry_backups })
+}
+
+fn without_registry() -> store::Add {
+    store::Add { registry_backups: Some(false), ..folder_store("eu", "eu") }
+}
+
 fn wal_report() -> Backup {
     let contents = Contents {
         ranges: vec![Range { from: Stamp(100), until: Stamp(900) }],
@@ -77,7 +85,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.CheckStore", Backup::CheckStore(copy("far", "vn", "vn"))),
         ("Backup.ReportStoreCheck", Backup::ReportStoreCheck(checked)),
         ("Backup.ReportStoreCopy", Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup]))),
-        ("Backup.RemoveStore", Backup::RemoveStore(store::Remove { name: name("vn"), force: true })),
+        ("Backup.RemoveStore", remove_store(false)),
         ("Backup.UpdatePolicy", Backup::UpdatePolicy(super::schedule::keep_nothing())),
         ("Backup.SetHold", Backup::SetHold(policy::Hold { tenant: tenant(), hold: true })),
         (
@@ -278,6 +286,9 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([
         ("Backup.AddStore.copy_of", Command::Backup(Backup::AddStore(copy("far", "vn", "vn")))),
+        ("Backup.AddStore.registry_backups", Command::Backup(Backup::AddStore(without_registry()))),
+        ("Backup.CheckStore.registry_backups", Command::Backup(Backup::CheckStore(without_registry()))),
+        ("Backup.RemoveStore.holds_registry_backups", Command::Backup(remove_store(true))),
         ("Backup.ReportStoreCopy.Archives", Command::Backup(archives_copied())),
         ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
@@ -329,6 +340,14 @@ fn a_state_with_backups_is_read_as_it_was_written() {
     let catalog = &state.backups[&tenant(1)];
     let load = catalog.last_load(catalog.latest().unwrap());
     assert!(matches!(load, Some(verify::Load::Drilled(_))), "{catalog:?}");
+}
+
+#[test]
+fn a_state_with_a_store_without_registry_backups_is_read_as_it_was_written() {
+    let mut world = cluster();
+    world.backup(Backup::AddStore(without_registry())).unwrap();
+    let state = gold::kept("state.v12/stores_without_registry", &world.state);
+    assert!(state.stores_without_registry.contains(&name("eu")));
 }
 
 #[test]

@@ -9,6 +9,7 @@ pub mod former;
 pub mod golden;
 pub mod locks;
 pub mod mask;
+pub mod registry;
 pub mod remove;
 pub mod restore;
 pub mod schedule;

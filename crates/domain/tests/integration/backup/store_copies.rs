@@ -81,7 +81,7 @@ fn say(world: &mut TestCluster, report: Report) {
 
 fn remove(store: &str, force: bool) -> Command {
     let name = name(store);
-    Command::RemoveStore(store::Remove { name, force })
+    Command::RemoveStore(store::Remove { name, force, holds_registry_backups: false })
 }
 
 #[test]

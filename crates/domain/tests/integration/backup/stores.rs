@@ -8,7 +8,7 @@ use super::fixture::*;
 use crate::fixture::name;
 
 fn remove(store: &str, force: bool) -> Command {
-    Command::RemoveStore(store::Remove { name: name(store), force })
+    Command::RemoveStore(store::Remove { name: name(store), force, holds_registry_backups: false })
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn busy() -> State {
 }
 
 /// This test destructures State, so it stops compiling when State gets a new field. List the new field here, and say
-/// which test covers it.
+/// which test covers it. If the field changes routinely, also list it in `src/backup/registry/urgency.rs`.
 #[test]
 fn a_state_with_every_field_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());
@@ -219,6 +219,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         // Covered in `backup::golden` and `schema::migrations::golden`.
         backup_stores: _,
         store_checks: _,
+        stores_without_registry: _,
         // Covered in `cluster::keys`.
         keys: _,
         store_copies: _,

@@ -60,7 +60,7 @@ impl ErasureService for ErasureHandler {
         let liveness = self.ctx.liveness().await;
         Ok(Response::new(v1::EraseTenantResponse {
             operation: found.map(|operation| liveness.operation(&operation)),
-            erasure: shown(&outcome.state, tenant, &family, self.backups_kept_ms),
+            erasure: shown(&outcome.state, tenant, &family, self.kept_ms()),
         }))
     }
 
@@ -78,13 +78,18 @@ impl ErasureService for ErasureHandler {
             return Err(error::status(Reason::TenantNotFound, why, &[]));
         };
         let family = self.family(&call, &state, tenant).await?;
-        Ok(Response::new(v1::GetErasureResponse {
-            erasure: shown(&state, tenant, &family, self.backups_kept_ms),
-        }))
+        Ok(Response::new(v1::GetErasureResponse { erasure: shown(&state, tenant, &family, self.kept_ms()) }))
     }
 }
 
 impl ErasureHandler {
+    /// How long the registry's own backups are kept. `None` if this node takes none.
+    fn kept_ms(&self) -> Option<u64> {
+        let published = self.ctx.node.consensus.published();
+        let is_automatic = !self.ctx.node.automatic_backups.stores(&published.state).is_empty();
+        self.backups_kept_ms.or(is_automatic.then_some(backup::registry::KEPT_MS))
+    }
+
     /// Finds the related tenants, such as clones. An unreadable audit log does not stop an erasure; the receipt then
     /// says that the log could not be read.
     async fn family(

@@ -207,6 +207,7 @@ async fn node(folder: &TempDir, key: Arc<KeyRing>, signer: Credentials) -> NodeC
             Some("https://reeve.example".to_owned()),
         )),
         audit_log: crate::audit_log::AuditLog::new(Default::default()),
+        automatic_backups: Default::default(),
         refusals: Default::default(),
         terms: AgeLimits { credential_ms: 0 },
         metrics,

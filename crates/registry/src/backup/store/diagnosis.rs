@@ -59,6 +59,30 @@ impl Cause {
             }
         }
     }
+
+    /// Like `fix`, for automatic backups. Those use a backup store's settings instead of `[backup.s3]`.
+    pub fn fix_for_automatic(self) -> &'static str {
+        match self {
+            Cause::Store(Reason::Folder) => {
+                "mount the store on every registry node, and let the node's user write to `registry/` in it; \
+                 docs/runbooks/RegistryBackupStale.md"
+            }
+            Cause::Store(
+                Reason::Denied
+                | Reason::ClockSkew
+                | Reason::Busy
+                | Reason::Full
+                | Reason::Damaged
+                | Reason::Missing,
+            )
+            | Cause::Deadline
+            | Cause::Registry => self.fix(),
+            Cause::Store(_) => {
+                "check that this node reaches the store; to correct the store's settings, run `reeve backup store add` \
+                 again"
+            }
+        }
+    }
 }
 
 fn fix_for_store(reason: Reason) -> &'static str {

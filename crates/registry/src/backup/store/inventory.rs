@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
+use reeve_domain::backup::registry::{self, Newest};
+use reeve_domain::{Revision, Stamp};
 use reeve_storage::store::{Reason, StoreError};
 
-use super::names::ObjectKind;
+use super::names::{ObjectKind, revision_of};
 use super::{BackupStore, BackupStoreError, Slot};
 
 /// The maximum number of objects that one cluster may have in the store. The listing fails if it finds more.
@@ -87,8 +89,21 @@ impl BackupStore {
     }
 
     /// Deletes expired backups and the remains of failed ones. Returns the number of objects deleted.
+    ///
+    /// A backup has expired if it is not among the `keep` newest backups, or if its slot is before `oldest`.
     pub async fn tidy(&self, seen: &Inventory, keep: usize, oldest: Slot) -> Result<usize, BackupStoreError> {
-        let names = seen.surplus(keep, oldest);
+        let names = seen.surplus(|nth, slot| nth < keep && slot >= oldest);
+        self.delete(names).await
+    }
+
+    /// Like `tidy`, with the retention of automatic backups.
+    pub async fn tidy_automatic(&self, seen: &Inventory, now: Stamp) -> Result<usize, BackupStoreError> {
+        let taken: Vec<Stamp> = seen.kept.iter().map(|(slot, _)| Stamp(slot.0)).collect();
+        let names = seen.surplus(|nth, _| registry::is_kept(&taken, nth, now));
+        self.delete(names).await
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<usize, BackupStoreError> {
         let mut gone = 0;
         for name in names.into_iter().take(GONE_MAX) {
             match self.store.objects().delete(&self.store.path(&name)).await {
@@ -127,6 +142,12 @@ impl Inventory {
         self.kept.first().map(|(slot, _)| *slot)
     }
 
+    /// The time and the revision of the newest complete backup.
+    pub fn newest_backup(&self) -> Option<Newest> {
+        let (slot, objects) = self.kept.first()?;
+        Some(Newest { taken: Stamp(slot.0), revision: Revision(revision_of(objects.last()?)?) })
+    }
+
     /// The number of complete backups.
     pub fn kept(&self) -> usize {
         self.kept.len()
@@ -134,17 +155,16 @@ impl Inventory {
 
     /// The objects to delete, in order: first the expired backups, then the remains of incomplete backups.
     ///
-    /// A backup has expired if it is not among the `keep` newest backups, or if its slot is before `oldest`. The
-    /// newest backup never expires. Remains are not deleted if their slot is later than the slot of the newest
-    /// complete backup.
-    fn surplus(&self, keep: usize, oldest: Slot) -> Vec<String> {
+    /// `is_kept` gets a backup's position, newest first, and its slot. The newest backup never expires. Remains are not
+    /// deleted if their slot is later than the slot of the newest complete backup.
+    fn surplus(&self, is_kept: impl Fn(usize, Slot) -> bool) -> Vec<String> {
         let Some(newest) = self.newest() else {
             return Vec::new();
         };
         let mut names = Vec::new();
         // Delete the oldest first, and each marker before its file, so that no marker outlives its file.
         for (nth, (slot, objects)) in self.kept.iter().enumerate().rev() {
-            if nth > 0 && (nth >= keep || *slot < oldest) {
+            if nth > 0 && !is_kept(nth, *slot) {
                 names.extend(objects.iter().cloned());
             }
         }

@@ -1,7 +1,6 @@
 //! Finds, verifies and downloads a backup without a running node. The URL names either a backup or a prefix. For a
 //! prefix, the newest backup under it is used.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path as File;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
+use reeve_domain::cluster::registry_restore::REVISION_BUMP_MIN;
 use reeve_storage::store::{Location, Reason, S3Settings, Store, StoreError};
 
 use super::names::{earlier_of_any, mark_of_any};
@@ -120,9 +120,20 @@ pub(crate) async fn newest_first(store: &Store) -> Result<Vec<String>, BackupSto
     Ok(found.into_iter().rev().map(|(_, name)| name).collect())
 }
 
-/// The name of the newest complete backup under a URL. Fails if backups of several clusters are there.
+/// One cluster's complete backups under a URL.
+struct Series {
+    /// The cluster's name and id, as they appear in object names.
+    cluster: String,
+    oldest: Slot,
+    newest: Slot,
+    /// The name of the newest backup.
+    name: String,
+}
+
+/// The name of the newest complete backup under a URL. Fails if backups of several clusters are there, unless the
+/// newest cluster has replaced all the others.
 async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
-    let mut clusters: BTreeMap<String, (Slot, String)> = BTreeMap::new();
+    let mut clusters: Vec<Series> = Vec::new();
     let mut all = store.objects().list(store.prefix());
     let mut count = 0;
     while let Some(object) = all.try_next().await? {
@@ -138,26 +149,44 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
             continue;
         };
         // Older releases put only a prefix of the cluster's id in the name.
-        let same =
-            clusters.keys().find(|known| known.starts_with(&cluster) || cluster.starts_with(*known)).cloned();
-        let entry = clusters.entry(same.unwrap_or(cluster)).or_insert((slot, name.clone()));
-        if slot >= entry.0 {
-            *entry = (slot, name);
+        let is_same =
+            |known: &Series| known.cluster.starts_with(&cluster) || cluster.starts_with(&known.cluster);
+        let Some(position) = clusters.iter().position(is_same) else {
+            clusters.push(Series { cluster, oldest: slot, newest: slot, name });
+            continue;
+        };
+        let series = &mut clusters[position];
+        series.oldest = series.oldest.min(slot);
+        if slot >= series.newest {
+            (series.newest, series.name) = (slot, name);
         }
     }
-    let mut newest: Vec<_> = clusters.into_values().collect();
-    match (newest.pop(), newest.len()) {
-        (Some((_, name)), 0) => Ok(name),
-        (None, _) => {
-            let what = format!("there is no complete backup under {url}");
-            Err(StoreError::new(Reason::Missing, what).into())
-        }
-        (Some(last), _) => {
-            newest.push(last);
-            let names: Vec<_> = newest.into_iter().map(|(_, name)| name).collect();
+    clusters.sort_by_key(|series| series.newest);
+    let Some((last, others)) = clusters.split_last() else {
+        let what = format!("there is no complete backup under {url}");
+        return Err(StoreError::new(Reason::Missing, what).into());
+    };
+    for other in others {
+        if !has_replaced(store, last, other).await? {
+            let names: Vec<&str> = clusters.iter().map(|series| series.name.as_str()).collect();
             let what =
                 format!("there are backups of several clusters under {url}; name one: {}", names.join(", "));
-            Err(StoreError::new(Reason::Settings, what).into())
+            return Err(StoreError::new(Reason::Settings, what).into());
         }
     }
+    Ok(last.name.clone())
+}
+
+/// Whether the cluster `new` is a restore of `old`, and `old` has written nothing since. A restore keeps the cluster's
+/// name, gives it a new id, and raises its revision by a wide margin.
+async fn has_replaced(store: &Store, new: &Series, old: &Series) -> Result<bool, BackupStoreError> {
+    if new.oldest <= old.newest {
+        return Ok(false);
+    }
+    let new_mark = StoredBackup::named(store.clone(), &new.name).await?.mark;
+    let old_mark = StoredBackup::named(store.clone(), &old.name).await?.mark;
+    Ok(new_mark.zip(old_mark).is_some_and(|(new_mark, old_mark)| {
+        new.cluster.strip_suffix(&new_mark.cluster_id) == old.cluster.strip_suffix(&old_mark.cluster_id)
+            && new_mark.revision > old_mark.revision.max(REVISION_BUMP_MIN)
+    }))
 }

@@ -36,7 +36,8 @@ use reeve_consensus::mutant::Mutant;
 const MARK_FORMAT: u32 = 1;
 const MARK_BYTES_MAX: u64 = 64 << 10;
 
-/// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup.
+/// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup. An
+/// automatic backup has a period of one millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(pub u64);
 
@@ -116,11 +117,12 @@ impl BackupStore {
         cluster_id: &str,
     ) -> Result<BackupStore, BackupStoreError> {
         let location = Location::parse(url).map_err(|why| StoreError::new(Reason::Settings, why))?;
-        Ok(BackupStore {
-            store: Store::open(&location, s3)?,
-            names: ObjectNames::new(cluster, cluster_id),
-            cluster_id: cluster_id.to_owned(),
-        })
+        Ok(BackupStore::new(Store::open(&location, s3)?, cluster, cluster_id))
+    }
+
+    /// One cluster's backups in a store that is already open.
+    pub fn new(store: Store, cluster: &str, cluster_id: &str) -> BackupStore {
+        BackupStore { store, names: ObjectNames::new(cluster, cluster_id), cluster_id: cluster_id.to_owned() }
     }
 
     /// Writes a backup and verifies it. Then marks it complete, unless another node has already marked this slot.

@@ -81,6 +81,12 @@ pub fn earlier_of_any(name: &str) -> Option<(String, Slot)> {
     Some((cluster.to_owned(), slot(saved)?))
 }
 
+/// The revision in the name of a backup's file.
+pub fn revision_of(file: &str) -> Option<u64> {
+    let (_, rest) = file.rsplit_once("-r")?;
+    number(rest.split(['-', '.']).next()?)
+}
+
 fn read_own(rest: &str) -> Option<ObjectKind> {
     if let Some(at) = rest.strip_suffix(MARK) {
         return slot(at).map(ObjectKind::Mark);
@@ -122,6 +128,7 @@ mod tests {
         assert_eq!(mark_of_any(&names.mark(AT)), Some(("hospital-0190-ab".into(), AT)));
         assert_eq!(earlier_of_any(earlier), Some(("hospital-01234567".into(), AT)));
         assert_eq!(earlier_of_any(&names.file(AT, 7, 2, 9)), None);
+        assert_eq!((revision_of(&names.file(AT, 7, 2, 9)), revision_of(earlier)), (Some(7), Some(9)));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use reeve_storage::store::S3Settings;
 
 use super::fixture::{TestRegistry, key};
 use crate::backup::store::lookup::StoredBackup;
-use crate::backup::store::{BackupStore, BackupStoreError, Slot, SlotOutcome};
+use crate::backup::store::{BackupStore, BackupStoreError, CompletionMarker, Slot, SlotOutcome};
 use crate::backup::{BackupError, BackupSource, Header};
 
 pub(super) const ID: &str = "0123456789";
@@ -135,6 +135,34 @@ async fn the_newest_backup_in_a_folder_is_found_without_a_node() {
     keep(&open(dir.path(), "other"), 1_000_000_000_000, 1, false).await.unwrap();
     let two = find(&url).await.err().unwrap().to_string();
     assert!(two.contains("several clusters") && two.contains("hospital-other-"), "{two}");
+}
+
+#[tokio::test]
+async fn the_backups_of_a_restored_cluster_replace_those_of_the_lost_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mark = |id: &str, slot: u64, revision: u64| {
+        let marker = CompletionMarker {
+            format: 1,
+            cluster_id: id.to_owned(),
+            file: format!("{id}.snapshot"),
+            bytes: 0,
+            sha256: String::new(),
+            revision,
+            saved_ms: slot,
+            node: 1,
+        };
+        let path = dir.path().join(format!("hospital-{id}-{slot:013}.kept"));
+        std::fs::write(path, serde_json::to_vec(&marker).unwrap()).unwrap();
+    };
+    let url = format!("file://{}", dir.path().display());
+    let find = async || StoredBackup::find(&url, &S3Settings::default()).await;
+    mark("lost", 1_000, 70);
+    mark("restored", 2_000, 1_000_071);
+    assert_eq!(find().await.unwrap().name(), "restored.snapshot");
+    // The first cluster still runs, so the restore was only a rehearsal.
+    mark("lost", 3_000, 71);
+    mark("restored", 4_000, 1_000_072);
+    assert!(find().await.err().unwrap().to_string().contains("several clusters"));
 }
 
 #[test]

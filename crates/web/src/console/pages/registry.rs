@@ -63,13 +63,20 @@ fn own_status(visit: &Visit, vitals: &v1::Vitals) -> Markup {
         (vitals.disk_slow, visit.t("Its disk is slow.")),
         (!vitals.archive_whole, visit.t("Its archive is not complete.")),
         (!vitals.audit_chains_whole, visit.t("It found a broken audit chain.")),
+        (vitals.backup_store_needed, visit.t("No backup store may hold the registry's backups.")),
+        (vitals.registry_backups.iter().any(|one| one.overdue), visit.t("The registry's backup is overdue.")),
     ];
     let notices = problems
         .into_iter()
         .filter_map(|(is_so, problem)| is_so.then(|| markup::notice(Tone::Bad, text(problem))));
+    let failure = vitals.backup_trouble.iter().map(|trouble| {
+        markup::notice(Tone::Bad, text(visit.fill("It cannot back up the registry: {}", &[&trouble.what])))
+    });
+    let is_unknown =
+        vitals.backup_time_unknown || vitals.registry_backups.first().is_some_and(|one| !one.listed);
     let backup = match vitals.backup_time {
         Some(time) => visit.relative(Some(time)),
-        None if vitals.backup_time_unknown => muted(visit.t("unknown")),
+        None if is_unknown => muted(visit.t("unknown")),
         None => muted(visit.t("never")),
     };
     let facts = markup::facts(vec![
@@ -77,5 +84,5 @@ fn own_status(visit: &Visit, vitals: &v1::Vitals) -> Markup {
         (visit.t("Data disk"), text(visit.fill("{} free", &[&format::bytes(vitals.disk_free_bytes)]))),
         (visit.t("Last scheduled backup"), backup),
     ]);
-    join(notices.chain([facts]))
+    join(notices.chain(failure).chain([facts]))
 }

@@ -47,6 +47,15 @@ pub struct Add {
     /// If STORE fails, restores read from the copy. The copy gets no audit records.
     #[arg(long, value_name = "STORE", requires = "name", conflicts_with = "pitr_days")]
     copy_of: Option<String>,
+    /// Keep the registry's own backups out of this store.
+    ///
+    /// Those backups name the tenants of all regions. They go to the first store that was added and may hold them, and
+    /// to that store's copy.
+    #[arg(long)]
+    no_registry_backups: bool,
+    /// Undo --no-registry-backups
+    #[arg(long, conflicts_with = "no_registry_backups")]
+    registry_backups: bool,
     /// Do not test the store first
     #[arg(long)]
     no_check: bool,
@@ -94,7 +103,7 @@ pub(crate) struct Bucket {
 pub struct Remove {
     /// The store's name
     store: String,
-    /// Remove the store even if it holds backups.
+    /// Remove the store even if it holds backups or audit records.
     ///
     /// If the store has a copy, the copy replaces it. Backups that were not copied can then be read only with `reeve
     /// backup extract`.
@@ -134,6 +143,8 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         url,
         pitr_days: args.pitr_days,
         copy_of: args.copy_of.unwrap_or_default().to_ascii_lowercase(),
+        registry_backups: (args.registry_backups || args.no_registry_backups)
+            .then_some(args.registry_backups),
         validate_only: true,
         ..Default::default()
     };
@@ -166,9 +177,17 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         }
     }
     if !args.trial.dry_run {
+        let had_registry_backups =
+            args.no_registry_backups && gets_registry_backups(session, &added.name).await;
         request.validate_only = false;
         added = send(session, &request).await?;
         note_missing_copy(session, &added).await;
+        if had_registry_backups {
+            let url = &added.url;
+            session.say(&format!(
+                "note: the registry's earlier backups stay in {url}/registry until you delete them"
+            ));
+        }
     }
     if !request.copy_of.is_empty() {
         session.say(&format!(
@@ -180,6 +199,11 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
     let would = format!("store {} would be added", added.name);
     let store = views::Store::from(added);
     args.trial.print(session, would, Added { store, checks })
+}
+
+async fn gets_registry_backups(session: &Session, name: &str) -> bool {
+    let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
+    stores.iter().any(|store| store.name == name && store.registry_backups.is_some())
 }
 
 /// Prints a note if an earlier store of the region has a copy, but the added store, which receives the new backups,

@@ -138,8 +138,7 @@ impl AlarmList {
     fn backup(&mut self, picture: &ClusterView) {
         let stats = || picture.answers.values().flatten().filter_map(|response| response.vitals.as_ref());
         let Some(every) = stats().filter_map(|stats| stats.backup_every).map(ago_ms).max() else {
-            let fix = "schedule backups with [backup]; see docs/guides/disaster-recovery.md";
-            self.add(Level::Note, "no_backup", 0, "no backup is scheduled".to_owned(), fix);
+            self.automatic_backups(picture);
             return;
         };
         let mut scheduling = stats().filter(|stats| stats.backup_every.is_some());
@@ -158,6 +157,41 @@ impl AlarmList {
             };
             let fix = "the leader's log says why; docs/runbooks/RegistryBackupStale.md";
             self.add(Level::Warning, "backup_overdue", 0, what, fix);
+        }
+    }
+
+    /// Checks the backups in the backup stores, as the leader has listed them.
+    fn automatic_backups(&mut self, picture: &ClusterView) {
+        let stats = picture.best.vitals.clone().unwrap_or_default();
+        if stats.backup_store_needed {
+            let what = "the registry is not backed up: no backup store may hold its backups".to_owned();
+            let fix = "add a store that may hold them, or repeat a store's `reeve backup store add` with --registry-backups";
+            self.add(Level::Warning, "no_backup", 0, what, fix);
+        } else if stats.registry_backups.is_empty() {
+            let fix = "add a store with `reeve backup store add`, and leave backup.automatic on";
+            self.add(Level::Note, "no_backup", 0, "no backup is scheduled".to_owned(), fix);
+        }
+        for status in &stats.registry_backups {
+            let store = &status.store;
+            let waited = length(Duration::from_millis(status.waited.map_or(0, ago_ms)));
+            let is_late = status.overdue || !status.error.is_empty();
+            let (level, kind) = match is_late {
+                true => (Level::Warning, "backup_overdue"),
+                false => (Level::Note, "backup_unknown"),
+            };
+            let what = match status.newest_time.map(|time| length(age(time, picture.now))) {
+                Some(_) if !is_late => continue,
+                Some(old) => format!(
+                    "the registry's newest backup in store {store} is {old} old, and changes have waited for {waited}"
+                ),
+                None if status.listed => format!("store {store} has no backup of the registry yet"),
+                None => format!("the registry's backups in store {store} are not checked yet"),
+            };
+            let fix = match is_late {
+                true => "the leader's log says why; docs/runbooks/RegistryBackupStale.md",
+                false => "check again in a few seconds",
+            };
+            self.add(level, kind, 0, what, fix);
         }
     }
 

@@ -82,11 +82,13 @@ impl BackupService for BackupHandler {
         let reading = self.ctx.read(&call, level).await?;
         let state = &reading.state;
         policy::authorize_role(state, &call.caller, call.action())?;
-        let stores = state.backup_stores.values();
+        let statuses = self.ctx.node.automatic_backups.statuses(state);
+        let stores = state.backup_stores.values().map(|store| v1::Store {
+            registry_backups: statuses.iter().find(|one| one.store == store.name.as_str()).cloned(),
+            ..convert::backup::store(state, store, controllers::now(state))
+        });
         Ok(Response::new(v1::ListStoresResponse {
-            stores: stores
-                .map(|store| convert::backup::store(state, store, controllers::now(state)))
-                .collect(),
+            stores: stores.collect(),
             default_policy: Some(convert::backup::policy(state.backup_policy.unwrap_or_default())),
             freshness: Some(reading.freshness),
         }))
@@ -98,10 +100,11 @@ impl BackupService for BackupHandler {
     ) -> Result<Response<v1::RemoveStoreResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let key = self.ctx.key(&call, &wire)?;
-        let command = Command::RemoveStore(store::Remove {
-            name: parse::name("store", &wire.store)?,
-            force: wire.force,
-        });
+        let (name, node) = (parse::name("store", &wire.store)?, &self.ctx.node);
+        let published = node.consensus.published();
+        let holds_registry_backups =
+            node.automatic_backups.stores(&published.state).iter().any(|store| store.name == name);
+        let command = Command::RemoveStore(store::Remove { name, force: wire.force, holds_registry_backups });
         let (permit, intent) = (self.fleet_permit(&call)?, intent(command, key));
         self.ctx.propose_or_dry_run(&call, permit, intent, wire.validate_only).await?;
         Ok(Response::new(v1::RemoveStoreResponse {}))

@@ -43,6 +43,7 @@ pub(super) fn parse(authority: &Authority, wire: &v1::AddStoreRequest) -> Result
         s3,
         pitr_days: wire.pitr_days,
         copy_of: parse::name_or_none("copy_of", &wire.copy_of)?,
+        registry_backups: wire.registry_backups,
     })
 }
 

@@ -18,6 +18,7 @@ pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
     let damages = metrics.data_damage_last.rows();
     let backup_time_unknown =
         metrics.backup_every_seconds.get() > 0 && !metrics.backup_store_listed.load(Ordering::Acquire);
+    let published = node.consensus.published();
     v1::Vitals {
         program_version: env!("CARGO_PKG_VERSION").to_owned(),
         now: Some(SystemTime::now().into()),
@@ -41,6 +42,8 @@ pub(crate) fn of(node: &NodeContext, group: &RaftStatus) -> v1::Vitals {
         },
         backup_time: second(metrics.backup_last_success.get()),
         backup_time_unknown,
+        registry_backups: node.automatic_backups.statuses(&published.state),
+        backup_store_needed: node.automatic_backups.needs_store(&published.state),
         certificates: ends.into_iter().map(|([(_, role)], end)| end_of(role, end)).collect(),
         backup_trouble: metrics.backup_trouble().map(|trouble| v1::vitals::BackupTrouble {
             reason: trouble.reason.to_owned(),

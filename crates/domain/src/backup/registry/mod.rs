@@ -1,0 +1,129 @@
+//! Decides where and when the registry backs itself up by default, and which of those backups are kept.
+//!
+//! State does not list these backups. Each node lists the store instead, so the node reports only backups that exist.
+
+mod urgency;
+
+use super::store::{Store, copy};
+use crate::cluster::version::RELEASE_0_4;
+use crate::ids::{Revision, Stamp};
+use crate::machine::state::State;
+
+/// The folder in a backup store that holds the registry's backups.
+pub const FOLDER: &str = "registry";
+/// The longest time that a backup is kept, provided that a newer one exists. The last hour is a margin for the
+/// deletion. An erasure's receipt states this time.
+pub const KEPT_MS: u64 = HOURLY_FOR_MS + HOUR_MS;
+const HOUR_MS: u64 = 3_600_000;
+const HOURLY_FOR_MS: u64 = 48 * HOUR_MS;
+/// How many of the newest backups are kept in addition to the hourly ones.
+const NEWEST_KEPT: usize = 5;
+/// The shortest pause between two backups. All changes during the pause share the next backup.
+const PAUSE_MIN_MS: u64 = 8_000;
+/// The pause after a backup is this many times as long as the backup took.
+const PAUSE_FACTOR: u64 = 5;
+const RETRY_MAX_MS: u64 = 60_000;
+/// A backup is overdue once a change has waited this long. The alert `RegistryBackupStale` has the same limit.
+const WAIT_MAX_MS: u64 = 2 * HOUR_MS;
+/// The same limit for a store that holds no backup.
+const FIRST_WAIT_MAX_MS: u64 = 60_000;
+
+/// The newest complete backup in a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Newest {
+    pub taken: Stamp,
+    pub revision: Revision,
+}
+
+/// What one node has seen of the registry's backups in one store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    /// False until the node has listed the store.
+    pub is_listed: bool,
+    pub newest: Option<Newest>,
+    /// Since when the registry has had a change that `newest` lacks.
+    waiting_since: Option<Stamp>,
+}
+
+/// The stores that get the registry's backups: the first store that was added and may hold them, and then its copy.
+pub fn stores(state: &State) -> Vec<&Store> {
+    // Before this version, the leader may be a node that takes no such backups.
+    if state.cluster.version < RELEASE_0_4 {
+        return Vec::new();
+    }
+    let may_hold = |store: &&Store| !state.stores_without_registry.contains(&store.name);
+    let originals = state.backup_stores.values().filter(|s| !state.store_copies.contains_key(&s.name));
+    let first = originals.filter(may_hold).min_by_key(|store| store.revision);
+    let copy = first.and_then(|store| copy::copy_of(state, &store.name)).filter(may_hold);
+    first.into_iter().chain(copy).collect()
+}
+
+/// Whether the cluster has stores, but none of them may hold the registry's backups.
+pub fn needs_store(state: &State) -> bool {
+    !state.stores_without_registry.is_empty() && stores(state).is_empty()
+}
+
+/// Whether the leader should take a backup. `saved` is the State in the last backup that this leader wrote.
+pub fn is_due(state: &State, newest: Option<Newest>, saved: Option<&State>, now: Stamp) -> bool {
+    let Some(newest) = newest else {
+        return true;
+    };
+    if newest.revision == state.revision {
+        return false;
+    }
+    // A new leader does not know which changes the newest backup lacks, so it treats them as urgent.
+    let saved = saved.filter(|saved| saved.revision == newest.revision);
+    now.millis_since(newest.taken) >= HOUR_MS
+        || saved.is_none_or(|saved| urgency::has_urgent_change(saved, state))
+}
+
+/// The pause after a backup that took `took_ms`.
+pub fn pause_ms(took_ms: u64) -> u64 {
+    took_ms.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN_MS, HOUR_MS)
+}
+
+/// The pause after `failures` failed attempts in a row. The last attempt took `took_ms`.
+pub fn retry_ms(failures: u32, took_ms: u64) -> u64 {
+    (PAUSE_MIN_MS * u64::from(failures)).min(RETRY_MAX_MS).max(took_ms)
+}
+
+/// Whether to keep the backup at position `nth` of `taken`, which lists the times of all backups, newest first.
+///
+/// The newest backup is always kept. Of each hour, the first backup is kept, so later backups never displace it.
+pub fn is_kept(taken: &[Stamp], nth: usize, now: Stamp) -> bool {
+    let Some(own) = taken.get(nth) else {
+        return false;
+    };
+    let is_first_of_hour = taken.get(nth + 1).is_none_or(|older| older.0 / HOUR_MS != own.0 / HOUR_MS);
+    nth == 0 || (now.millis_since(*own) < HOURLY_FOR_MS && (nth < NEWEST_KEPT || is_first_of_hour))
+}
+
+impl Observation {
+    /// Records the result of listing the store while the registry is at `revision`.
+    pub fn listed(&mut self, newest: Option<Newest>, revision: Revision) {
+        if self.newest != newest {
+            // The first change after the backup has an unknown time. Assume the earliest possible time, so that a
+            // restart of the node cannot hide an old backup.
+            self.waiting_since = newest.filter(|one| one.revision < revision).map(|one| one.taken);
+        }
+        (self.is_listed, self.newest) = (true, newest);
+    }
+
+    /// Records that the registry is at `revision` now.
+    pub fn advance(&mut self, revision: Revision, now: Stamp) {
+        if self.waiting_since.is_none() && self.newest.is_none_or(|newest| newest.revision < revision) {
+            self.waiting_since = Some(now);
+        }
+    }
+
+    /// How long the oldest change that is in no backup has waited.
+    pub fn waited_ms(&self, now: Stamp) -> u64 {
+        self.waiting_since.map_or(0, |since| now.millis_since(since))
+    }
+
+    /// Whether changes have waited too long. The backup of a registry that does not change is never overdue.
+    pub fn is_overdue(&self, now: Stamp) -> bool {
+        let limit = if self.newest.is_some() { WAIT_MAX_MS } else { FIRST_WAIT_MAX_MS };
+        self.is_listed && self.waited_ms(now) > limit
+    }
+}

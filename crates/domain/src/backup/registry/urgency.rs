@@ -1,0 +1,95 @@
+//! Finds the changes that a recovery needs, and that therefore should not wait for the hourly backup.
+//!
+//! This file lists only what can wait. A new field of State is urgent until it is listed here, so an omission causes
+//! extra backups and loses nothing.
+
+use imbl::ordmap::DiffItem;
+
+use crate::backup::wal_archive::ArchiveRef;
+use crate::backup::{BackupRef, Catalog, Kind};
+use crate::machine::state::State;
+use crate::tenant::Tenant;
+
+/// Whether `after` has a change that a recovery from `before` would miss.
+pub(super) fn has_urgent_change(before: &State, after: &State) -> bool {
+    let tenant_changed = before.tenants.diff(&after.tenants).any(|item| match item {
+        DiffItem::Update { old: (_, old), new: (_, new) } => tenants_differ(old, new),
+        DiffItem::Add(..) | DiffItem::Remove(..) => true,
+    });
+    let empty = Catalog::default();
+    let catalog_changed = before.backups.diff(&after.backups).any(|item| match item {
+        DiffItem::Update { old: (_, old), new: (_, new) } => catalogs_differ(old, new),
+        DiffItem::Add(_, catalog) | DiffItem::Remove(_, catalog) => catalogs_differ(&empty, catalog),
+    });
+    tenant_changed || catalog_changed || archives(before) != archives(after) || rest(before) != rest(after)
+}
+
+/// Ignores the lock that each routine operation takes, and the result of the login probe.
+fn tenants_differ(old: &Tenant, new: &Tenant) -> bool {
+    let mut new = new.clone();
+    (new.updated, new.modified) = (old.updated, old.modified);
+    new.operation.clone_from(&old.operation);
+    new.unready.clone_from(&old.unready);
+    new != *old
+}
+
+/// Ignores scheduled backups, except a tenant's first one. A large fleet takes scheduled backups all day.
+fn catalogs_differ(old: &Catalog, new: &Catalog) -> bool {
+    old.policy != new.policy
+        || old.deleted != new.deleted
+        || old.backups.is_empty() != new.backups.is_empty()
+        || last_unscheduled(old) != last_unscheduled(new)
+}
+
+fn last_unscheduled(catalog: &Catalog) -> Option<&BackupRef> {
+    catalog.backups.iter().rfind(|backup| backup.kind != Kind::Scheduled).map(|backup| &backup.at)
+}
+
+/// Each WAL archive, and the number of its restorable ranges. The growth of a range can wait.
+fn archives(state: &State) -> Vec<(&ArchiveRef, usize)> {
+    state.wal_archives.values().flatten().map(|archive| (&archive.at, archive.ranges().len())).collect()
+}
+
+/// State without the parts that can wait, and without the parts that the functions above compare.
+fn rest(state: &State) -> State {
+    let mut rest = State {
+        tenants: Default::default(),
+        backups: Default::default(),
+        wal_archives: Default::default(),
+        revision: Default::default(),
+        clock: Default::default(),
+        operations: Default::default(),
+        open: Default::default(),
+        queued: Default::default(),
+        ended: Default::default(),
+        requests: Default::default(),
+        heads: Default::default(),
+        tokens: Default::default(),
+        logins: Default::default(),
+        certificates: Default::default(),
+        holders: Default::default(),
+        findings: Default::default(),
+        alerts: Default::default(),
+        alerts_told: Default::default(),
+        shortages: Default::default(),
+        key_failures: Default::default(),
+        silent: Default::default(),
+        damage: Default::default(),
+        openings: Default::default(),
+        checkpoints: Default::default(),
+        audit_store: Default::default(),
+        audit_verification: Default::default(),
+        cdc: Default::default(),
+        webhooks: Default::default(),
+        store_checks: Default::default(),
+        store_copies: Default::default(),
+        evacuations: Default::default(),
+        migrations: Default::default(),
+        maintenance: Default::default(),
+        ..state.clone()
+    };
+    rest.identities.sessions.clear();
+    rest.identities.provider_sessions.clear();
+    rest.policies.approvals.clear();
+    rest
+}

@@ -1,0 +1,116 @@
+//! Backs the registry up into a backup store and into that store's copy, unless `[backup]` names another place.
+//!
+//! Every node lists the stores and reports what it sees. Only the leader writes and deletes. The store and its copy
+//! each have their own loop, so a store that hangs does not delay the other one.
+
+mod destination;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use reeve_convert::time;
+use reeve_domain::State;
+use reeve_domain::backup::Store;
+use reeve_domain::backup::registry::{self, Observation};
+use reeve_domain::values::Name;
+use reeve_proto::v1;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::NodeContext;
+use crate::controllers::wall;
+use crate::telemetry::BackupFailure;
+
+/// How often a node compares its State with the newest backup. The comparison sends no request to a store.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A cloneable handle to what this node has seen of the automatic backups. By default they are off.
+#[derive(Clone, Default)]
+pub struct AutomaticBackups {
+    is_on: bool,
+    /// The store, and then its copy.
+    seen: Arc<Mutex<[Seen; 2]>>,
+}
+
+#[derive(Clone, Default)]
+struct Seen {
+    store: Option<Name>,
+    observation: Observation,
+    failure: Option<BackupFailure>,
+}
+
+impl AutomaticBackups {
+    pub fn new(is_on: bool) -> AutomaticBackups {
+        AutomaticBackups { is_on, seen: Arc::default() }
+    }
+
+    /// The stores that get the backups: a store, and then its copy.
+    pub fn stores<'a>(&self, state: &'a State) -> Vec<&'a Store> {
+        if self.is_on { registry::stores(state) } else { Vec::new() }
+    }
+
+    /// Whether backups are wanted, but none of the cluster's stores may hold them.
+    pub fn needs_store(&self, state: &State) -> bool {
+        self.is_on && registry::needs_store(state)
+    }
+
+    /// The status of the backups in each of [`Self::stores`].
+    pub fn statuses(&self, state: &State) -> Vec<v1::RegistryBackupStatus> {
+        let (all, now) = (self.seen.lock().clone(), wall());
+        let status = |store: &Store| {
+            let seen = all.iter().find(|seen| seen.store.as_ref() == Some(&store.name));
+            let Seen { observation, failure, .. } = seen.cloned().unwrap_or_default();
+            v1::RegistryBackupStatus {
+                store: store.name.to_string(),
+                listed: observation.is_listed,
+                newest_time: observation.newest.map(|newest| time::timestamp(newest.taken)),
+                waited: Some(time::duration(Duration::from_millis(observation.waited_ms(now)))),
+                overdue: observation.is_overdue(now),
+                error: failure.map(|failure| failure.what).unwrap_or_default(),
+            }
+        };
+        self.stores(state).into_iter().map(status).collect()
+    }
+
+    fn edit(&self, nth: usize, edit: impl FnOnce(&mut Seen)) {
+        edit(&mut self.seen.lock()[nth]);
+    }
+}
+
+/// Runs until `stop` is cancelled. Returns at once if automatic backups are off.
+pub async fn run(node: NodeContext, deadline_ms: u64, stop: CancellationToken) {
+    if !node.automatic_backups.is_on {
+        return;
+    }
+    let deadline = Duration::from_millis(deadline_ms);
+    tokio::select! {
+        () = stop.cancelled() => {}
+        () = destination::run(&node, 0, deadline) => {}
+        () = destination::run(&node, 1, deadline) => {}
+        () = measure(&node) => {}
+    }
+}
+
+/// Measures how long changes have waited, and updates the metrics. This loop keeps running while a store hangs.
+async fn measure(node: &NodeContext) {
+    let (backups, metrics) = (&node.automatic_backups, &node.metrics);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let (published, now) = (node.consensus.published(), wall());
+        let state = &published.state;
+        let is_wanted = backups.needs_store(state) || !backups.stores(state).is_empty();
+        for nth in 0..2 {
+            backups.edit(nth, |seen| match is_wanted {
+                true => seen.observation.advance(state.revision, now),
+                false => seen.observation = Observation::default(),
+            });
+        }
+        let [first, copy] = backups.seen.lock().clone();
+        let waited_ms = if node.consensus.is_leader() { first.observation.waited_ms(now) } else { 0 };
+        let newest_ms = first.observation.newest.map_or(0, |newest| newest.taken.0);
+        metrics.backup_waiting_seconds.set((waited_ms / 1_000) as i64);
+        metrics.backup_last_success.set((newest_ms / 1_000) as i64);
+        metrics.backup(first.failure.or(copy.failure));
+    }
+}

@@ -60,6 +60,7 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
             ("host", "Set up nodes and hosts"),
             ("group", "Manage primaries and standbys"),
             ("region", "List and create regions"),
+            ("recover", "Recover after a total loss"),
             ("rebalance", "Even out disk use and load"),
             ("bench", "Run benchmarks"),
         ],

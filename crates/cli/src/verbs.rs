@@ -107,6 +107,7 @@ pub const VERBS: &[Verb] = &[
     verb("restore", Destroys, ITEM).reason(),
     verb("restore undo", Destroys, ITEM).reason(),
     verb("restore discard", Destroys, ITEM).reason(),
+    verb("recover", Changes, LIST),
     verb("mask init", Reads, ITEM).reason(),
     verb("mask check", Reads, ITEM).reason(),
     verb("cdc create", Changes, ITEM).reason(),

@@ -11,5 +11,5 @@ mod target;
 
 pub use error::Error;
 pub use replay::SUPERUSER;
-pub use restore::{Request, Server, Step};
+pub use restore::{Request, Server, Step, find_programs};
 pub use target::Target;

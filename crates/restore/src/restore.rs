@@ -135,7 +135,8 @@ fn read_info(output: &str) -> Result<Info, Error> {
     Ok(info)
 }
 
-fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Error> {
+/// The folder with the programs of a major version of PostgreSQL: `given`, or the folder that Debian or Red Hat uses.
+pub fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Error> {
     let candidates = match given {
         Some(folder) => vec![absolute(folder).map_err(failed)?],
         None => vec![

@@ -40,6 +40,7 @@ pub(crate) mod principal;
 pub(crate) mod psql;
 pub(crate) mod query;
 pub(crate) mod rebalance;
+pub(crate) mod recover;
 pub(crate) mod region;
 pub(crate) mod resolve;
 pub(crate) mod restore;

@@ -275,6 +275,7 @@ async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failur
         Failure::usage("the agent needs a name", why).fix("add --name NAME")
     })?;
     let agent = NewAgent {
+        bin_dir: None,
         group: args.group.clone().unwrap_or_else(|| name.clone()),
         name,
         region: args.region.clone(),
@@ -300,6 +301,8 @@ pub(super) struct NewAgent {
     /// The address for probes and metrics.
     pub http: String,
     pub allow: Vec<Cidr>,
+    /// The folder with PostgreSQL's programs. `None`: the newest version that is installed.
+    pub bin_dir: Option<PathBuf>,
     pub external: Option<ExternalServer>,
 }
 
@@ -367,6 +370,11 @@ impl NewAgent {
                 advertise_host = host
                 default_cidrs = allowed
             });
+            if let Some((bin_dir, Some(postgres))) =
+                self.bin_dir.as_ref().zip(settings.get_mut("postgres").map(toml::Value::as_table_mut))
+            {
+                postgres.insert("bin_dir".to_owned(), bin_dir.display().to_string().into());
+            }
             return settings;
         };
         settings.insert("external".to_owned(), server.settings.clone().into());

@@ -86,6 +86,8 @@ pub(crate) struct Machine {
     pub host: String,
     /// The person who gets the admin's identity.
     pub account: Account,
+    /// The folder with the PostgreSQL programs that a new agent runs. `None`: the newest version that is installed.
+    pub bin_dir: Option<PathBuf>,
     bind: Option<IpAddr>,
     allow: Vec<Cidr>,
     base_port: u16,
@@ -117,6 +119,7 @@ impl Machine {
             bind: args.bind.or_else(|| host.parse().ok()).or(loopback),
             host,
             account,
+            bin_dir: None,
             allow: args.allow.clone(),
             base_port: args.base_port,
             postgres_port: args.port,
@@ -143,6 +146,11 @@ impl Machine {
 
     pub(crate) fn console_url(&self) -> String {
         format!("https://{}", invite::address(&self.host, self.base_port + CONSOLE))
+    }
+
+    /// Whether `--allow` was left out, so that only this machine may connect to PostgreSQL.
+    pub(crate) fn allows_only_itself(&self) -> bool {
+        self.allow.is_empty()
     }
 
     /// The agent's default name.
@@ -329,6 +337,7 @@ impl Machine {
             port: self.postgres_port,
             http: self.loopback(AGENT_HTTP).to_string(),
             allow: self.allowlist(),
+            bin_dir: self.bin_dir.clone(),
             external: self.external.clone(),
         }
     }

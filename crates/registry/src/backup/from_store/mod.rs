@@ -98,7 +98,7 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
         records: None,
     };
     let restored = create_node(&order, &root, backup).await?;
-    Ok(json!({ "forecast": forecast, "node_id": restored.node_id }))
+    Ok(json!({ "forecast": forecast, "cluster_id": restored.cluster_id, "node_id": restored.node_id }))
 }
 
 /// Activates the newest key ring, which may be in the store and not in the registry's backup. Removes from the

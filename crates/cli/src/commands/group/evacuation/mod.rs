@@ -66,7 +66,7 @@ pub async fn cancel(args: Cancel, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, View::from(response.evacuation.unwrap_or_default()))
 }
 
-async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
+pub(crate) async fn get(session: &Session, group: &str) -> Result<Evacuation, Failure> {
     let request = v1::GetEvacuationRequest { group: group.to_owned(), read: None };
     let response = session.api()?.backups().get_evacuation(session.ask(request)).await?;
     Ok(response.into_inner().evacuation.unwrap_or_default())
@@ -90,7 +90,7 @@ async fn moves(
 }
 
 /// Prints each tenant's progress until the evacuation has ended.
-async fn follow(session: &Session, started: Evacuation) -> Result<Evacuation, Failure> {
+pub(crate) async fn follow(session: &Session, started: Evacuation) -> Result<Evacuation, Failure> {
     let group = started.group.clone();
     let stopped = |exit, why: &str| {
         let why = format!("{why}; the registry continues");
@@ -202,14 +202,14 @@ impl RunningMoves {
 
 /// Returns why the tenant was not moved. For a tenant that was moved, returns any accepted differences between the
 /// copy and its source.
-fn error_of(tenant: &EvacuatedTenant) -> String {
+pub(crate) fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
         (State::Refused | State::Deleted, _) | (_, "") => tenant.error.clone(),
         (_, reason) => format!("{reason}: {}", tenant.error),
     }
 }
 
-fn method_of(tenant: &EvacuatedTenant) -> String {
+pub(crate) fn method_of(tenant: &EvacuatedTenant) -> String {
     plain(tenant.method().as_str_name(), "METHOD_")
 }
 
@@ -338,7 +338,10 @@ impl View {
 }
 
 /// Adds a table of the tenants' warnings, if there are any.
-fn with_warnings<'a>(page: Page, tenants: impl Iterator<Item = (&'a String, &'a Vec<String>)>) -> Page {
+pub(crate) fn with_warnings<'a>(
+    page: Page,
+    tenants: impl Iterator<Item = (&'a String, &'a Vec<String>)>,
+) -> Page {
     let rows = tenants.flat_map(|(tenant, all)| all.iter().map(move |one| vec![tenant.clone(), one.clone()]));
     let rows: Vec<_> = rows.collect();
     match rows.is_empty() {

@@ -1,0 +1,94 @@
+//! Checks the store, the key, this machine and the old fleet's addresses. No check changes anything.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use reeve_domain::cluster::registry_restore::forecast::{Forecast, GroupForecast};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::progress::Progress;
+use super::source::Source;
+use crate::commands::host::machine::Machine;
+use crate::failure::{Exit, Failure};
+
+/// A host that accepts no connection within this time counts as lost.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECTS_AT_ONCE: usize = 64;
+
+pub(super) struct Checked {
+    pub forecast: Forecast,
+    /// The addresses of the old fleet at which a server answers.
+    pub answering: BTreeSet<String>,
+    /// The new group's major version of PostgreSQL, if a WAL archive requires one.
+    pub postgres: Option<u32>,
+    /// Each problem prevents the recovery.
+    pub problems: Vec<Failure>,
+}
+
+/// Also makes `machine` use the version of PostgreSQL that the archives need. A dry run without root has no `machine`.
+pub(super) async fn run(
+    source: &Source,
+    machine: Option<&mut Machine>,
+    earlier: Option<&Progress>,
+) -> Result<Checked, Failure> {
+    let forecast = earlier.map_or_else(|| source.forecast(), |earlier| Ok(earlier.forecast.clone()))?;
+    // After an earlier run, this machine's own node may answer at an old node's address.
+    let nodes = forecast.nodes.iter().chain(&forecast.peers).filter(|_| earlier.is_none());
+    let nodes: Vec<String> = nodes.cloned().collect();
+    let is_probed = |group: &&GroupForecast| !group.is_external;
+    let servers = forecast.groups.iter().filter(is_probed).flat_map(|group| group.addresses.clone());
+    let answering = answering(nodes.iter().cloned().chain(servers).collect()).await;
+
+    let mut problems = Vec::new();
+    if let Some(address) = nodes.iter().find(|address| answering.contains(*address)) {
+        let what = format!("a server answers at {address}, which is the address of an old registry node");
+        let why = "two registries would give different orders, and write to the same store";
+        problems.push(Failure::new(Exit::Conflict, what, why).fix(
+            "stop that server for good; if the old registry still works, use `reeve group recover` instead",
+        ));
+    }
+    let postgres = earlier.map_or_else(|| forecast.postgres(&answering), |earlier| earlier.postgres);
+    let bin_dir = postgres.and_then(|major| reeve_restore::find_programs(None, &major.to_string()).ok());
+    if let Some(major) = postgres.filter(|_| bin_dir.is_none()) {
+        let why = "only the version that wrote a WAL archive can replay that archive";
+        let failure = Failure::error(format!("PostgreSQL {major} is not installed"), why);
+        problems.push(failure.fix(format!("install the package postgresql-{major}")));
+    }
+    if let Some(machine) = machine {
+        machine.bin_dir = bin_dir;
+        if let Some(path) = machine.existing_files().first().filter(|_| earlier.is_none()) {
+            let what = format!("{} belongs to an installation on this machine", path.display());
+            let failure = Failure::new(Exit::Conflict, what, "a recovery overwrites nothing");
+            problems.push(failure.fix("recover on a new machine, or into a new folder with --dir"));
+        }
+        problems.extend(machine.check(source.folder()));
+    }
+    Ok(Checked { forecast, answering, postgres, problems })
+}
+
+/// The addresses that accept a TCP connection. An address of this machine does not answer while its port is free.
+async fn answering(addresses: BTreeSet<String>) -> BTreeSet<String> {
+    let probes = stream::iter(addresses).map(|address| async move {
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.clone())).await;
+        matches!(connected, Ok(Ok(_))).then_some(address)
+    });
+    let answers: Vec<Option<String>> = probes.buffer_unordered(CONNECTS_AT_ONCE).collect().await;
+    answers.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_address_with_a_listener_answers() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = listener.local_addr().unwrap().to_string();
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let found = answering([open.clone(), unused.local_addr().unwrap().to_string()].into()).await;
+        assert_eq!(found, BTreeSet::from([open]));
+    }
+}

@@ -1,0 +1,156 @@
+//! Fences the lost groups, starts this machine's agent, and recovers the groups into the agent's new group.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use reeve_client::v1::{self, Evacuation};
+use reeve_domain::cluster::registry_restore::forecast::{Expected, GroupForecast, TenantForecast};
+use reeve_domain::group::liveness::AGENT_SILENT_MS;
+
+use super::progress::Progress;
+use super::report::{Outcome, State};
+use crate::commands::group::evacuation;
+use crate::commands::host::machine::Machine;
+use crate::commands::op;
+use crate::failure::{Exit, Failure, refused};
+use crate::session::Session;
+
+/// The result of one run. The tenants' outcomes are in [`Progress`].
+pub(super) struct Recovered {
+    /// The addresses of the groups that were left alone because they answer.
+    pub answering: BTreeSet<String>,
+    /// The last recovery of each lost group.
+    pub evacuations: Vec<Evacuation>,
+}
+
+/// `answering` has the old fleet's addresses that accepted a connection.
+pub(super) async fn recover(
+    machine: &Machine,
+    progress: &mut Progress,
+    mut answering: BTreeSet<String>,
+    admin: &Session,
+) -> Result<Recovered, Failure> {
+    let forecast = progress.forecast.clone();
+    let request = admin.ask(v1::ListGroupsRequest::default());
+    let listed = admin.api()?.groups().list_groups(request).await?.into_inner().groups;
+    let mut lost = Vec::new();
+    for group in &forecast.groups {
+        let Some(now) = listed.iter().find(|now| now.name == group.name.as_str()) else {
+            continue;
+        };
+        if now.fenced && progress.lost.contains(&group.name) {
+            lost.push((group, now));
+            continue;
+        }
+        // A firewall may hide a live server from this machine, while the server's agent reaches the new node.
+        if now.members.iter().any(sends_heartbeats) {
+            answering.extend(group.addresses.iter().cloned());
+        }
+        if forecast.obstacle(group, &answering, progress.postgres).is_none() {
+            lost.push((group, now));
+        }
+    }
+    progress.lost = lost.iter().map(|(group, _)| group.name.clone()).collect();
+    progress.save(machine)?;
+    // Fence before the agent starts. Otherwise a second run could mistake the new server for a lost group's server.
+    for (_, now) in lost.iter().filter(|(_, now)| !now.fenced) {
+        fence(&now.name, admin).await?;
+    }
+    let target = forecast.new_group.as_str();
+    if !lost.is_empty() {
+        admin.say(&format!("starting PostgreSQL as the new group {target}"));
+        machine.start_agent(admin, target, forecast.region.as_str(), target).await?;
+    }
+    let mut evacuations = Vec::new();
+    for (group, now) in lost {
+        let has_tenants = now.databases > 0;
+        evacuations.extend(recover_group(machine, progress, group, has_tenants, admin).await?);
+    }
+    // An operator may have completed a stuck operation with `reeve op retry`.
+    for outcome in progress.outcomes.values_mut().filter(|outcome| outcome.state == State::Stuck) {
+        let operation = op::get(admin, &outcome.operation).await;
+        if operation.is_ok_and(|operation| operation.state() == v1::operation::State::Done) {
+            (outcome.state, outcome.error) = (State::Recovered, String::new());
+        }
+    }
+    Ok(Recovered { answering, evacuations })
+}
+
+fn sends_heartbeats(member: &v1::Member) -> bool {
+    let silence = member.last_seen.and_then(|silence| Duration::try_from(silence).ok());
+    silence.is_some_and(|silence| silence < Duration::from_millis(AGENT_SILENT_MS))
+}
+
+async fn fence(group: &str, admin: &Session) -> Result<(), Failure> {
+    let request = v1::FenceGroupRequest {
+        request_id: reeve_client::request_id(),
+        group: group.to_owned(),
+        reason: "reeve recover: no member answers".to_owned(),
+        confirm: group.to_owned(),
+        validate_only: false,
+    };
+    let response = admin.api()?.groups().fence_group(admin.ask(request)).await;
+    response.map_err(refused(format!("{group} was not fenced")))?;
+    admin.say(&format!("{group} does not answer, and is now fenced"));
+    Ok(())
+}
+
+/// Follows the group's running recovery, or starts one for the tenants that are left. Returns the ended recovery.
+async fn recover_group(
+    machine: &Machine,
+    progress: &mut Progress,
+    group: &GroupForecast,
+    has_tenants: bool,
+    admin: &Session,
+) -> Result<Option<Evacuation>, Failure> {
+    let name = group.name.as_str();
+    let earlier = match evacuation::get(admin, name).await {
+        Err(failure) if failure.exit == Exit::NotFound => None,
+        found => Some(found?).filter(|found| found.kind() == v1::evacuation::Kind::Recover),
+    };
+    if let Some(earlier) = &earlier {
+        record(machine, progress, earlier)?;
+    }
+    let is_elsewhere = |tenant: &TenantForecast| matches!(tenant.source, Expected::OtherStore(_));
+    let is_left = |tenant: &TenantForecast| {
+        progress.outcomes.get(tenant.id.as_str()).is_none_or(|outcome| outcome.state == State::NotRecovered)
+    };
+    // An empty list means all tenants, and allows the restore of the whole server.
+    let has_others = group.tenants.iter().any(is_elsewhere);
+    let named = group.tenants.iter().filter(|tenant| has_others && !is_elsewhere(tenant) && is_left(tenant));
+    let tenants: Vec<String> = named.map(|tenant| tenant.id.to_string()).collect();
+    let running = match earlier {
+        Some(earlier) if earlier.end_time.is_none() => earlier,
+        Some(earlier) if !has_tenants => return Ok(Some(earlier)),
+        earlier if has_others && tenants.is_empty() => return Ok(earlier),
+        _ => {
+            let request = v1::RecoverGroupRequest {
+                request_id: reeve_client::request_id(),
+                group: name.to_owned(),
+                to_group: progress.forecast.new_group.to_string(),
+                confirm: name.to_owned(),
+                tenants,
+                ..Default::default()
+            };
+            let response = admin.api()?.backups().recover_group(admin.ask(request)).await;
+            let response = response.map_err(refused(format!("{name} was not recovered")))?;
+            response.into_inner().evacuation.unwrap_or_default()
+        }
+    };
+    admin.say(&match running.per_tenant_reason.as_str() {
+        "" => format!("recovering the tenants of {name}"),
+        why => format!("recovering the tenants of {name} one at a time: {why}"),
+    });
+    let ended = evacuation::follow(admin, running).await.map_err(|failure| {
+        let fix = format!("{}. Run `reeve recover` again for the other groups and the report", failure.fix);
+        failure.fix(fix.trim_start_matches(". "))
+    })?;
+    record(machine, progress, &ended)?;
+    Ok(Some(ended))
+}
+
+fn record(machine: &Machine, progress: &mut Progress, recovery: &Evacuation) -> Result<(), Failure> {
+    let outcomes = recovery.tenants.iter().map(|tenant| (tenant.tenant_id.clone(), Outcome::of(tenant)));
+    progress.outcomes.extend(outcomes);
+    progress.save(machine)
+}

@@ -1,0 +1,159 @@
+//! `reeve recover`: brings a lost fleet back on this machine, from its backup store and its key.
+//!
+//! ```text
+//! check ─► restore and start the registry ─► fence the lost groups ─► start an agent ─► recover each group ─► report
+//! ```
+//! The command keeps its progress in a file, so a second run continues where the first run stopped.
+
+mod check;
+mod groups;
+mod key;
+mod progress;
+mod report;
+mod source;
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::Args;
+use rustix::process::geteuid;
+
+use self::progress::Progress;
+use self::report::Report;
+use self::source::Source;
+use crate::args::dry_run::DryRunArgs;
+use crate::commands::backup::store::Bucket;
+use crate::commands::host::machine::{self, Machine, MachineArgs};
+use crate::failure::{Exit, Failure};
+use crate::files;
+use crate::session::Session;
+
+const NOT_RECOVERED: &str = "nothing was recovered";
+
+/// Recover the registry and all tenants on this machine, from a backup store and the key
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  reeve recover /mnt/backups --key-file root.key --dry-run\n  sudo reeve recover /mnt/backups --key-file root.key --allow 10.0.0.0/8\n  sudo reeve recover s3://backups/vn --key-file root.key --access-key-file id --secret-key-file secret\n\nThe command restores the registry, starts a node and an agent, and restores each lost group to the end of its WAL archive. Tenants keep their ids, domains and passwords. A group that still answers is left alone. After a failure, run the same command again.\n\nThe recovered fleet writes to the store, and expires backups there. To rehearse, use --dry-run or a copy of the store."
+)]
+pub struct Recover {
+    /// The backup store: a folder, or s3://bucket/prefix
+    #[arg(value_name = "STORE")]
+    url: String,
+    /// A file with the root key or the recovery key
+    #[arg(long, value_name = "FILE")]
+    key_file: PathBuf,
+    /// Use this backup of the registry, and not the store's newest
+    ///
+    /// SOURCE is a file, or a folder or s3://bucket/prefix whose newest backup is used.
+    #[arg(long, value_name = "SOURCE")]
+    snapshot: Option<String>,
+    /// The admin who gets a new certificate; all other identities keep their roles
+    #[arg(long, default_value = "admin", value_name = "NAME")]
+    admin: String,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    machine: MachineArgs,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
+    let source = Source::new(&args)?;
+    let mut machine = match Machine::new(&args.machine, None) {
+        Err(_) if args.trial.dry_run && !geteuid().is_root() => None,
+        machine => Some(machine?),
+    };
+    let earlier = match &machine {
+        Some(machine) => Progress::load(machine, &source.url)?,
+        None => None,
+    };
+    let checked = check::run(&source, machine.as_mut(), earlier.as_ref()).await?;
+    let Some(machine) = machine.as_ref().filter(|_| !args.trial.dry_run) else {
+        let report = Report::expected(&checked, earlier.as_ref(), machine.as_ref(), &source);
+        let (would, verdict) = (report.summary(), report.verdict());
+        args.trial.print(session, would, report)?;
+        return machine::refuse(&checked.problems, session).and(verdict);
+    };
+    machine::refuse(&checked.problems, session)?;
+
+    let _lock = machine.lock()?;
+    let mut progress = match earlier {
+        Some(earlier) => {
+            session.say("continuing the earlier recovery");
+            earlier
+        }
+        None => restore_registry(&source, machine, &args.admin, checked.postgres, session)?,
+    };
+    let admin = start_registry(&source, machine, &progress, session).await?;
+    let recovered = groups::recover(machine, &mut progress, checked.answering, &admin).await?;
+    if let Err(failure) = machine.account.save_sql_identity(&progress.forecast.cluster, &admin).await {
+        session.complain(&format!("warning: {}", failure.doing("`reeve psql` has no identity yet")));
+    }
+    let report = Report::actual(&progress, &recovered, machine, &source);
+    session.print(&report)?;
+    if let Some(instructions) = machine.instructions() {
+        session.say(&instructions);
+    }
+    report.verdict()
+}
+
+/// Restores the registry into the staging folder, and records that the recovery has begun.
+fn restore_registry(
+    source: &Source,
+    machine: &Machine,
+    admin: &str,
+    postgres: Option<u32>,
+    session: &Session,
+) -> Result<Progress, Failure> {
+    session.say("restoring the registry");
+    let staging = progress::staging(machine);
+    // If an interrupted run's folder cannot be removed, the next line reports that the folder exists.
+    let _ = fs::remove_dir_all(&staging);
+    let created = DirBuilder::new().mode(0o700).create(&staging);
+    created.with_context(|| format!("cannot create {}", staging.display()))?;
+    let out = staging.join("cluster");
+    let restored = source.restore(&staging, &out, &machine.advertised(), admin)?;
+    let key_file = out.join("root.key");
+    let written = files::write_secret(&key_file, source.key.as_bytes());
+    written.with_context(|| format!("cannot write {}", key_file.display()))?;
+    let progress = Progress::new(restored, &source.url, machine.advertised().api, postgres);
+    progress.save(machine)?;
+    Ok(progress)
+}
+
+/// Installs and starts the node. Returns the admin's session.
+async fn start_registry(
+    source: &Source,
+    machine: &Machine,
+    progress: &Progress,
+    session: &Session,
+) -> Result<Session, Failure> {
+    let (cluster, staging) = (&progress.forecast.cluster, progress::staging(machine));
+    if !machine.has_node() {
+        let from = staging.join("cluster");
+        machine.account.save_admin(cluster, &from, machine.advertised().api)?;
+        machine.install_node(cluster, &from, progress.node_id)?;
+    }
+    if staging.exists() {
+        fs::remove_dir_all(&staging).with_context(|| format!("cannot remove {}", staging.display()))?;
+    }
+    if let Some(folder) = source.folder() {
+        machine.share_store(folder)?;
+    }
+    let context = machine.account.context(cluster)?.ok_or_else(|| {
+        let why = format!("{} has no context {cluster}", machine.account.context_file.display());
+        Failure::usage("the recovery cannot continue", why).fix("run the command as the user who began it")
+    })?;
+    let admin = machine::session_as(&context, session);
+    session.say("starting the registry");
+    if machine.start_node(&admin).await?.cluster_id != progress.cluster_id {
+        let why =
+            format!("the context {cluster} reaches another cluster than the one that was restored here");
+        let failure = Failure::new(Exit::Conflict, "the recovery cannot continue", why);
+        return Err(failure.fix("check `reeve context ls`, or recover on another machine"));
+    }
+    Ok(admin)
+}

@@ -1,0 +1,90 @@
+//! The file in which a recovery keeps its progress. The file holds no secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use reeve_domain::cluster::registry_restore::forecast::Forecast;
+use reeve_domain::values::Name;
+use serde::{Deserialize, Serialize};
+
+use super::report::Outcome;
+use super::source::Restored;
+use crate::commands::host::machine::Machine;
+use crate::failure::{Exit, Failure};
+use crate::files;
+
+const FORMAT: u32 = 1;
+const FILE: &str = "recovery.json";
+
+/// A recovery whose registry is restored.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Progress {
+    format: u32,
+    /// The store's URL.
+    store: String,
+    /// The new node's API address.
+    address: String,
+    pub cluster_id: String,
+    pub node_id: u64,
+    pub forecast: Forecast,
+    /// The new group's major version of PostgreSQL. `None`: the newest that is installed.
+    pub postgres: Option<u32>,
+    /// The groups that this recovery found lost. The new server may now answer at such a group's address.
+    pub lost: BTreeSet<Name>,
+    /// Each tenant's last outcome, by id. The registry lists only the tenants of a group's last attempt.
+    pub outcomes: BTreeMap<String, Outcome>,
+}
+
+/// The folder that holds the restored registry until the node is installed.
+pub(super) fn staging(machine: &Machine) -> PathBuf {
+    machine.folder().join("reeve-recovery.part")
+}
+
+impl Progress {
+    pub(super) fn new(restored: Restored, store: &str, address: String, postgres: Option<u32>) -> Progress {
+        Progress {
+            format: FORMAT,
+            store: store.to_owned(),
+            address,
+            cluster_id: restored.cluster_id,
+            node_id: restored.node_id,
+            forecast: restored.forecast,
+            postgres,
+            lost: BTreeSet::new(),
+            outcomes: BTreeMap::new(),
+        }
+    }
+
+    /// The recovery that an earlier run began on this machine. Returns `None` if that recovery's node was removed.
+    pub(super) fn load(machine: &Machine, store: &str) -> Result<Option<Progress>, Failure> {
+        let path = machine.folder().join(FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let progress = serde_json::from_slice::<Progress>(&bytes).ok().filter(|read| read.format == FORMAT);
+        let progress = progress.ok_or_else(|| {
+            let why = "it is damaged, or another program or release wrote it";
+            Failure::new(Exit::Conflict, format!("{} cannot be used", path.display()), why)
+                .fix("move it away; if the registry already runs here, continue with `reeve group recover`")
+        })?;
+        if !machine.has_node() && !staging(machine).exists() {
+            return Ok(None);
+        }
+        if progress.store != store || progress.address != machine.advertised().api {
+            let why = format!("it used the store {} and the address {}", progress.store, progress.address);
+            let failure = Failure::new(Exit::Conflict, "another recovery has begun on this machine", why);
+            return Err(failure.fix("repeat the command with that store, --host and --port"));
+        }
+        Ok(Some(progress))
+    }
+
+    pub(super) fn save(&self, machine: &Machine) -> Result<(), Failure> {
+        let path = machine.folder().join(FILE);
+        let json = serde_json::to_vec(self).context("serializing the recovery's progress")?;
+        Ok(files::write_secret(&path, json).with_context(|| format!("cannot write {}", path.display()))?)
+    }
+}

@@ -1,0 +1,142 @@
+//! The store and the key that a recovery starts from. `reeve-registry snapshot from-store` reads the store, because the
+//! CLI does not link the code that reads a registry's backup.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::Context as _;
+use reeve_bootstrap::AdvertisedAddresses;
+use reeve_client::v1;
+use reeve_domain::backup::store::S3;
+use reeve_domain::cluster::registry_restore::forecast::Forecast;
+use reeve_storage::store::{Location, S3Settings};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::{NOT_RECOVERED, Recover, key};
+use crate::commands::backup::store::{Bucket, url_of};
+use crate::failure::Failure;
+
+pub(super) struct Source {
+    /// The store's URL, in the form in which the registry records it.
+    pub url: String,
+    /// The text of a node's key file.
+    pub key: Zeroizing<String>,
+    snapshot: Option<String>,
+    s3: Option<S3>,
+    s3_keys: Option<(String, String)>,
+}
+
+/// What `reeve-registry` prints. The ids are set only after a restore.
+#[derive(Deserialize)]
+pub(super) struct Restored {
+    pub forecast: Forecast,
+    #[serde(default)]
+    pub cluster_id: String,
+    #[serde(default)]
+    pub node_id: u64,
+}
+
+impl Source {
+    pub(super) fn new(args: &Recover) -> Result<Source, Failure> {
+        let (url, location) = parse(&args.url)?;
+        if let Location::Folder(path) = &location
+            && !path.is_dir()
+        {
+            let failure = Failure::usage(NOT_RECOVERED, format!("{} is not a folder", path.display()));
+            return Err(failure.fix("mount the store, or correct the path"));
+        }
+        let snapshot = args.snapshot.as_deref().map(parse).transpose()?.map(|(url, _)| url);
+        let has_bucket = snapshot.iter().chain([&url]).any(|url| url.starts_with("s3://"));
+        if !has_bucket && args.bucket != Bucket::default() {
+            let failure = Failure::usage(NOT_RECOVERED, "a folder takes no bucket options");
+            return Err(failure.fix("omit them, or give the bucket as s3://bucket/prefix"));
+        }
+        let (options, keys) = has_bucket.then(|| args.bucket.to_wire()).transpose()?.unzip();
+        Ok(Source {
+            url,
+            key: key::read(&args.key_file)?,
+            snapshot,
+            s3: options.map(recorded),
+            s3_keys: keys.flatten().map(|keys| (keys.access_key.clone(), keys.secret_key.clone())),
+        })
+    }
+
+    /// The store's folder, unless the store is a bucket.
+    pub(super) fn folder(&self) -> Option<&Path> {
+        self.url.strip_prefix("file://").map(Path::new)
+    }
+
+    /// Reads the store, and changes nothing.
+    pub(super) fn forecast(&self) -> Result<Forecast, Failure> {
+        let work = tempfile::tempdir().context("cannot create a temporary folder")?;
+        Ok(self.ask(work.path(), Value::Null)?.forecast)
+    }
+
+    /// Creates the new node's files in `out`. The backup is downloaded to the empty folder `work`.
+    pub(super) fn restore(
+        &self,
+        work: &Path,
+        out: &Path,
+        addresses: &AdvertisedAddresses,
+        admin: &str,
+    ) -> Result<Restored, Failure> {
+        let out = out.to_string_lossy();
+        self.ask(work, json!({ "out": out, "api": addresses.api, "peer": addresses.peer, "admin": admin }))
+    }
+
+    fn ask(&self, work: &Path, node: Value) -> Result<Restored, Failure> {
+        let request = json!({
+            "url": self.url,
+            "s3": self.s3,
+            "s3_keys": self.s3_keys,
+            "key": self.key.as_str(),
+            "snapshot": self.snapshot,
+            "work": work.to_string_lossy(),
+            "node": node,
+        });
+        let program = reeve_local::registry_program()?;
+        let run = || {
+            let mut child = Command::new(&program)
+                .args(["snapshot", "from-store"])
+                .env_remove("RUST_BACKTRACE")
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?;
+            // If the child exits before it has read the request, show its error instead of the write error.
+            let _ = child.stdin.take().map(|mut stdin| stdin.write_all(request.to_string().as_bytes()));
+            child.wait_with_output()
+        };
+        let output = run().with_context(|| format!("cannot run {}", program.display()))?;
+        if !output.status.success() {
+            let why = String::from_utf8_lossy(&output.stderr);
+            let failure = Failure::error(NOT_RECOVERED, why.trim().trim_start_matches("Error: "));
+            return Err(failure.fix("check the store, the key, and that this user may read the store"));
+        }
+        let printed = serde_json::from_slice::<Restored>(&output.stdout);
+        Ok(printed.with_context(|| format!("{} printed unexpected output", program.display()))?)
+    }
+}
+
+/// Converts a path or a URL to a URL without a trailing slash.
+fn parse(text: &str) -> Result<(String, Location), Failure> {
+    let url = url_of(text)?.trim_end_matches('/').to_owned();
+    let location = Location::parse(&url);
+    Ok((url, location.map_err(|why| Failure::usage(NOT_RECOVERED, why.replace("backup.s3", "--help")))?))
+}
+
+/// A bucket's options as the registry records them, without the keys.
+fn recorded(options: v1::S3Options) -> S3 {
+    S3 {
+        region: if options.region.is_empty() { S3Settings::default().region } else { options.region },
+        endpoint: options.endpoint,
+        virtual_hosted: options.virtual_hosted,
+        ca_pem: options.ca_pem,
+        allow_plain_http: options.allow_plain_http,
+        skip_checksum: options.skip_checksum,
+        keys: None,
+    }
+}

@@ -13,9 +13,8 @@ use crate::output::format;
 use crate::session::{Colour, GlobalArgs, NodesArgs, Session};
 
 const AFTER_HELP: &str = "Examples:
-  reeve dev                                     run a fleet on this machine
-  reeve tenant create cho-ray --region vn --domain cho-ray.example --channel ehr
-  reeve psql cho-ray
+  reeve dev                                     try Reeve with a temporary fleet
+  sudo reeve setup --store /mnt/backups         set up this machine for production
 
 Exit codes:
   0 ok                   4 conflict, precondition   8 operation failed, undone
@@ -106,6 +105,7 @@ enum TopCommand {
     Token(commands::token::TokenArgs),
     /// Create, list and revoke the join tokens that an application's replicas share
     EnrollmentToken(commands::enrollment_token::EnrollmentTokenArgs),
+    Setup(Box<commands::setup::Setup>),
     /// Set up, check and back up the registry cluster, and issue join tokens
     Cluster(commands::cluster::Cluster),
     /// Set up registry nodes and database hosts
@@ -320,6 +320,7 @@ fn dispatch(noun: TopCommand, session: &Session) -> LocalBoxFuture<'_, Result<()
         TopCommand::AllowedHost(args) => Box::pin(commands::allowed_host::run(args, session)),
         TopCommand::Key(args) => Box::pin(commands::key::run(args, session)),
         TopCommand::Secret(secret) => Box::pin(commands::secret::run(secret, session)),
+        TopCommand::Setup(args) => Box::pin(commands::setup::run(*args, session)),
         TopCommand::Cluster(cluster) => Box::pin(commands::cluster::run(cluster, session)),
         TopCommand::Host(host) => Box::pin(commands::host::run(host, session)),
         TopCommand::Audit(audit) => Box::pin(commands::audit::run(audit, session)),

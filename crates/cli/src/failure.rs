@@ -296,7 +296,9 @@ pub fn fix_of(reason: ErrorReason) -> &'static str {
         }
         R::SsoUnavailable => "try again later, or use an enrolled certificate",
         R::SessionNotFound => "`reeve session ls` shows the open sessions",
-        R::QuorumAtRisk => "run `reeve cluster check`; restore the other nodes, or add a node first",
+        R::QuorumAtRisk => {
+            "run `reeve cluster check`; restore the other nodes, or add one with `reeve host invite node`"
+        }
         R::RateLimited | R::TooManyRequestsRemembered => "try again shortly",
         R::ClusterVersionTooLow => "upgrade all nodes; `reeve cluster status` shows their versions",
         R::ProgramVersionUnfit => "install the version that the other nodes run",

@@ -56,8 +56,9 @@ const TASKS: &[(&str, &[(&str, &str)])] = &[
     (
         "Run the servers",
         &[
+            ("setup", "Set up a new cluster here"),
             ("cluster", "Run the registry cluster"),
-            ("host", "Set up nodes and hosts"),
+            ("host", "Add nodes and database hosts"),
             ("group", "Manage primaries and standbys"),
             ("region", "List and create regions"),
             ("recover", "Recover after a total loss"),

@@ -240,6 +240,7 @@ pub const VERBS: &[Verb] = &[
     verb("enrollment-token create", Changes, ITEM),
     verb("enrollment-token ls", Reads, NAMED_LIST).aliases(&["list"]),
     verb("enrollment-token revoke", Destroys, ITEM),
+    verb("setup", Changes, BASIC),
     verb("cluster init", WritesFiles, ITEM),
     verb("cluster status", Reads, LIST).aliases(&["show", "get"]).columns(),
     verb("cluster members", Reads, NAMED_LIST),

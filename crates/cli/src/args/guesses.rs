@@ -50,7 +50,7 @@ const TIPS: &[(&str, &[&str], &str)] = &[
     ("", &["user", "users"], "use 'reeve principal ls'; 'reeve db-login ls' lists database logins"),
     ("", &["health", "info"], "use 'reeve status'"),
     ("", &["dashboard", "open", "ui"], "use 'reeve console'"),
-    ("", &["init"], "use 'reeve dev' for a local fleet, or 'reeve cluster init' for a real one"),
+    ("", &["init", "install"], "use 'reeve dev' for a local fleet, or 'reeve setup' for a real one"),
     ("", &["-v"], "use 'reeve version'"),
     ("status", &[ANY_NAME], "use 'reeve tenant status TENANT'; 'reeve group get GROUP' shows a group"),
     ("top", &[ANY_NAME], "use 'reeve top --history --tenant TENANT' or 'reeve tenant activity TENANT'"),

@@ -48,6 +48,7 @@ pub(crate) mod rollout;
 pub(crate) mod schema;
 pub(crate) mod secret;
 pub(crate) mod session;
+pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod tenant;
 pub(crate) mod token;

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use anyhow::Context as _;
 use reeve_client::{Credentials, JoinToken, KeyRequest, join, v1};
-use reeve_pki::Kind;
+use reeve_proto::paging;
 use zeroize::Zeroizing;
 
 use crate::context_file::Context;
@@ -22,23 +22,42 @@ pub(crate) struct Identity {
     key_pem: Zeroizing<String>,
 }
 
-/// Creates a join token as `admin`, and exchanges the token for the identity.
-pub(crate) async fn enroll(admin: &Session) -> Result<Identity, Failure> {
+/// Whether a principal's id is this identity's.
+pub(crate) fn has_id(id: &str) -> bool {
+    id.split('/').skip(3).eq(["svc", NAME])
+}
+
+/// Creates a join token as `admin`, and exchanges the token for the identity. Returns `None` if an admin has revoked
+/// the identity or limited it to some tenants, because enrolling it again would undo that.
+pub(crate) async fn enroll(admin: &Session) -> Result<Option<Identity>, Failure> {
+    let api = admin.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListPrincipalsRequest { page_size: 1_000, page_token, ..Default::default() };
+        api.access().list_principals(admin.ask(request)).await
+    })
+    .await?;
+    if listed
+        .principals
+        .iter()
+        .any(|known| has_id(&known.id) && (known.revoked || !known.tenant_ids.is_empty()))
+    {
+        return Ok(None);
+    }
     let order = v1::CreateJoinTokenRequest {
         request_id: reeve_client::request_id(),
         role: v1::Role::Service.into(),
         name: NAME.to_owned(),
         ..Default::default()
     };
-    let token = admin.api()?.access().create_join_token(admin.ask(order)).await?.into_inner().token;
+    let token = api.access().create_join_token(admin.ask(order)).await?.into_inner().token;
     let token = JoinToken::parse(&token).context("reading the join token")?;
     let request = KeyRequest::generate().context("generating a key")?;
     let identity = join::enroll(&admin.meant()?.nodes, &token, &request).await?.identity;
-    Ok(Identity {
-        root_pem: identity.root_pem.as_str().to_owned(),
-        chain_pem: identity.chain_pem.as_str().to_owned(),
-        key_pem: Zeroizing::new(request.key_pem.as_str().to_owned()),
-    })
+    Ok(Some(Identity {
+        root_pem: identity.root_pem,
+        chain_pem: identity.chain_pem,
+        key_pem: request.key_pem.clone(),
+    }))
 }
 
 impl Identity {
@@ -55,15 +74,24 @@ impl Identity {
 /// Enrolls the identity again if `context` holds it and its certificate has expired. A service's certificate lasts
 /// one day, and a person does not run `reeve psql` every day. Any other identity is left alone.
 pub(super) async fn replace_if_expired(admin: &Session, context: &Context) -> Result<(), Failure> {
-    let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca).is_ok_and(|held| {
-        matches!(held.spiffe().kind(), Kind::Service(name) if name == NAME)
-            && held.not_after() <= SystemTime::now()
-    });
+    let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca)
+        .is_ok_and(|held| has_id(&held.spiffe().to_string()) && held.not_after() <= SystemTime::now());
     if !is_due {
         return Ok(());
     }
     let enrolled = enroll(admin).await;
-    enrolled
-        .map_err(|failure| failure.doing(format!("the expired identity {NAME} was not replaced")))?
-        .save(context)
+    let enrolled =
+        enrolled.map_err(|failure| failure.doing(format!("the expired identity {NAME} was not replaced")))?;
+    enrolled.map_or(Ok(()), |identity| identity.save(context))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_service_with_that_name_is_this_identity() {
+        assert!(has_id("spiffe://main/svc/admin-psql"));
+        assert!(!has_id("spiffe://main/person/admin-psql") && !has_id("spiffe://main/svc/admin-psql-2"));
+    }
 }

@@ -300,7 +300,8 @@ impl Consensus {
                 tracing::warn!(
                     nodes = ?needed,
                     "these removed nodes keep their votes, because a quorum needs them: too few other nodes \
-                     are reachable and have disk space; restore the other nodes, or add a node"
+                     are reachable and have disk space; restore the other nodes, or add a node with \
+                     `reeve host invite node`"
                 );
             }
             let Some(next) = next_move(&published.state, &group) else {

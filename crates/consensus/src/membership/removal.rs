@@ -32,7 +32,9 @@ pub struct Voters {
 /// Why a node must stay.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalBlocker {
-    #[error("node {0} is the last voter, and the cluster cannot run without one; add another node first")]
+    #[error(
+        "node {0} is the last voter, and the cluster cannot run without one; first add a node with `reeve host invite node`"
+    )]
     LastVoter(u64),
     #[error(
         "node {being_removed} is still being removed, and its vote is needed until that is done; remove node {node} \

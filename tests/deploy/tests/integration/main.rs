@@ -8,4 +8,5 @@ mod hosts;
 mod kubernetes;
 mod monitoring;
 mod packages;
+mod setup;
 mod upgrade;

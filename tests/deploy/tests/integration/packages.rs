@@ -54,6 +54,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         reeve_dev_onboards_a_tenant(&laptop)?;
         reeve_dev_onboards_a_tenant(&hosts[0])?;
 
+        setup_gives_a_tenant(&boot(4)?)?;
         follow_the_guide(&laptop, &hosts)?;
         let reeve = |words: &str| {
             Ok::<Value, anyhow::Error>(serde_json::from_str(
@@ -182,7 +183,29 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
     host.sh(script).map(drop)
 }
 
-/// Runs the guide's first block of `reeve` commands. The test's stand-in for `ssh` enters a host's sandbox as root.
+/// Runs `reeve setup` as sudo would, and then works as the ordinary user who called sudo.
+fn setup_gives_a_tenant(host: &Sandbox) -> Result<()> {
+    host.sh(
+        "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb
+        mkdir -p /home && useradd --create-home reeve-user
+        umask 077
+        for run in first repeated; do SUDO_USER=reeve-user reeve setup --store /mnt/backups/single; done
+        cd /home/reeve-user
+        setpriv --reuid reeve-user --regid reeve-user --clear-groups env HOME=$PWD bash -euc '
+            mkdir migrations && echo \"CREATE TABLE patient (name text);\" >migrations/V1__patients.sql
+            reeve schema push app migrations
+            reeve tenant create acme --region local --channel app
+            reeve psql acme -- -c \"TABLE patient\"
+            reeve backup create acme
+            reeve host invite node n9.example --dry-run'",
+    )?;
+    wait("the node's writes to the store", || {
+        host.sh("cd /mnt/backups/single && ls audit/marker registry/*.snapshot")
+    })?;
+    shut_down(host)
+}
+
+/// Runs the guide's commands for separate hosts. The test's stand-in for `ssh` enters a host's sandbox as root.
 fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
     let guide = fs::read_to_string(repo("docs/guides/install.md"))?;
     let block = guide.split("```sh\n").find(|block| block.starts_with("reeve cluster init"));

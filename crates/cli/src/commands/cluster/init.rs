@@ -102,7 +102,7 @@ pub fn run(args: Init, session: &Session) -> Result<(), Failure> {
     })
 }
 
-fn region(name: &str) -> Region {
+pub(crate) fn region(name: &str) -> Region {
     Region { name: name.to_owned(), display_name: name.to_owned() }
 }
 

@@ -92,7 +92,9 @@ impl Account {
         if self.context(&name)?.is_some_and(|saved| saved.cert != context.cert) {
             return Ok(());
         }
-        let identity = sql_identity::enroll(admin).await?;
+        let Some(identity) = sql_identity::enroll(admin).await? else {
+            return Ok(());
+        };
         as_user(&self.name, self.ids, || {
             identity.save(&context)?;
             let mut contexts = Contexts::load(&self.context_file)?;

@@ -40,6 +40,8 @@ const CONSOLE: u16 = 2;
 const NODE_HTTP: u16 = 3;
 const AGENT_HTTP: u16 = 13;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
+/// For this long, every error is retried. A new node refuses the admin until it has created the cluster.
+const STARTING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
 
 // The flags of `ExternalArgs` conflict with the ids `allow` and `port`, so `port` must be PostgreSQL's port.
@@ -173,9 +175,8 @@ impl Machine {
         self.node.config.exists() && has_content(&self.node.state_dir.join("data"))
     }
 
-    /// The installed node's value of a setting such as `advertise.api`.
-    pub(crate) fn node_setting(&self, key: &str) -> Result<Option<String>, Failure> {
-        setting(&self.node, key)
+    pub(crate) fn node_config(&self) -> &Path {
+        &self.node.config
     }
 
     /// The configuration files, keys and data folders that a node or an agent already has on this machine.
@@ -285,7 +286,7 @@ impl Machine {
         region: &str,
         group: &str,
     ) -> Result<v1::Group, Failure> {
-        let name = setting(&self.agent, "name")?.unwrap_or_else(|| name.to_owned());
+        let name = setting(&self.agent.config, "name")?.unwrap_or_else(|| name.to_owned());
         if !self.agent.state_dir.join("agent/identity/agent.crt").exists() {
             // Each invitation needs a request id of its own.
             let flags = GlobalArgs { request_id: None, quiet: true, ..admin.flags().clone() };
@@ -386,7 +387,9 @@ impl Machine {
             let why = match poll().await {
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => String::new(),
-                Err(failure) if failure.exit == Exit::Unavailable => failure.what,
+                Err(failure) if failure.exit == Exit::Unavailable || began.elapsed() < STARTING => {
+                    failure.what
+                }
                 Err(failure) => return Err(failure),
             };
             tokio::time::sleep(POLL).await;
@@ -426,11 +429,12 @@ pub(crate) fn refuse(problems: &[Failure], session: &Session) -> Result<(), Fail
     Err(Failure::new(first.exit, format!("{what}; nothing was changed"), ""))
 }
 
-fn setting(layout: &Layout, key: &str) -> Result<Option<String>, Failure> {
-    let text = join::read_if_exists(&layout.config)?.unwrap_or_default();
-    let config: Table =
-        toml::from_str(&text).with_context(|| format!("cannot read {}", layout.config.display()))?;
-    Ok(join::get(&config, key).and_then(Value::as_str).map(str::to_owned))
+/// The text of a setting such as `advertise.api`. `None` if the file or the setting is missing.
+pub(crate) fn setting(config: &Path, key: &str) -> Result<Option<String>, Failure> {
+    let text = join::read_if_exists(config)?.unwrap_or_default();
+    let settings: Table =
+        toml::from_str(&text).with_context(|| format!("cannot read {}", config.display()))?;
+    Ok(join::get(&settings, key).and_then(Value::as_str).map(str::to_owned))
 }
 
 /// Whether the folder holds anything. A newly mounted disk counts as empty.

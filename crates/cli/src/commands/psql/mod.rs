@@ -20,7 +20,7 @@ const PSQL_HELP: &str = "Examples:
 
 psql verifies the server's certificate. This command exits with psql's exit code.
 With --read-only or --read-write you get a login of your own, which lasts until psql exits.
-Otherwise psql uses the application's login. That needs a service identity, except in `reeve dev`.
+Otherwise psql uses the application's login. That needs a service identity; `reeve setup` and `reeve dev` create one.
 Both kinds of login are recorded in the audit log.";
 
 /// Open psql in a tenant's database

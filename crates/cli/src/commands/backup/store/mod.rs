@@ -26,7 +26,7 @@ pub enum Verb {
 }
 
 /// Add a store for a region's backups, or change a store's keys and options
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(
     after_help = "Examples:\n  reeve backup store add /mnt/backups --region vn\n  reeve backup store add s3://backups/vn --region vn --endpoint https://s3.example --access-key-file id --secret-key-file secret\n  reeve backup store add /mnt/offsite --region vn --name offsite --copy-of vn\n\nEach member of the region first tests the store, and nothing is changed if a test fails. A region's new backups go to the store that was added last; earlier backups stay where they are. If the store is a folder, it must be mounted at the same path on every database host of the region. Both the agent and PostgreSQL's user must be able to write to it."
 )]
@@ -115,7 +115,11 @@ pub struct Remove {
 
 pub(super) async fn run(verb: Verb, session: &Session) -> Result<(), Failure> {
     match verb {
-        Verb::Add(args) => add(*args, session).await,
+        Verb::Add(args) => {
+            let trial = args.trial;
+            let (name, added) = add(*args, session).await?;
+            trial.print(session, format!("store {name} would be added"), added)
+        }
         Verb::Ls => {
             let listed = list(session).await?;
             session.print(&views::Stores {
@@ -127,15 +131,36 @@ pub(super) async fn run(verb: Verb, session: &Session) -> Result<(), Failure> {
     }
 }
 
-pub(super) async fn list(session: &Session) -> Result<v1::ListStoresResponse, Failure> {
+pub(crate) async fn list(session: &Session) -> Result<v1::ListStoresResponse, Failure> {
     let request = session.ask(v1::ListStoresRequest::default());
     Ok(session.api()?.backups().list_stores(request).await?.into_inner())
 }
 
-async fn add(args: Add, session: &Session) -> Result<(), Failure> {
-    let url = url_of(&args.url)?;
-    let location = Location::parse(&url);
+/// Tests and adds a region's store, as `backup store add` does without further flags.
+pub(crate) async fn add_with_defaults(
+    url: String,
+    region: &str,
+    bucket: Bucket,
+    session: &Session,
+) -> Result<(), Failure> {
+    add(Add { url, region: region.to_owned(), bucket, ..Add::default() }, session).await.map(drop)
+}
+
+/// Parses a store's URL. Fails if a folder comes with bucket options.
+pub(crate) fn location_of(url: &str, bucket: &Bucket) -> Result<Location, Failure> {
+    let location = Location::parse(url);
     let location = location.map_err(|why| Failure::usage(NOT_ADDED, why.replace("backup.s3", "--help")))?;
+    if matches!(location, Location::Folder(_)) && *bucket != Bucket::default() {
+        let failure = Failure::usage(NOT_ADDED, "a folder takes no bucket options");
+        return Err(failure.fix("omit them, or give the bucket as s3://bucket/prefix"));
+    }
+    Ok(location)
+}
+
+/// Returns the store's name, and the store with its test results.
+async fn add(args: Add, session: &Session) -> Result<(String, Added), Failure> {
+    let url = url_of(&args.url)?;
+    let location = location_of(&url, &args.bucket)?;
     let mut request = v1::AddStoreRequest {
         request_id: session.request_id(),
         name: args.name.unwrap_or_default().to_ascii_lowercase(),
@@ -149,10 +174,6 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
         ..Default::default()
     };
     match &location {
-        Location::Folder(_) if args.bucket != Bucket::default() => {
-            let failure = Failure::usage(NOT_ADDED, "a folder takes no bucket options");
-            return Err(failure.fix("omit them, or give the bucket as s3://bucket/prefix"));
-        }
         Location::Folder(path) if !path.is_dir() && (args.no_check || args.trial.dry_run) => {
             session.say(&format!(
                 "note: {} is not a folder on this machine; it must be one on every database host of {}",
@@ -196,9 +217,7 @@ async fn add(args: Add, session: &Session) -> Result<(), Failure> {
             request.copy_of
         ));
     }
-    let would = format!("store {} would be added", added.name);
-    let store = views::Store::from(added);
-    args.trial.print(session, would, Added { store, checks })
+    Ok((added.name.clone(), Added { store: views::Store::from(added), checks }))
 }
 
 async fn gets_registry_backups(session: &Session, name: &str) -> bool {

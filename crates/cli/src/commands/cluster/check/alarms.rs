@@ -110,7 +110,7 @@ impl AlarmList {
             self.add(Level::Warning, "quorum_at_edge", 0, what, "restore the other nodes, or replace them");
         } else if voters < 3 {
             let what = format!("{voters} voters cannot tolerate a node failure");
-            self.add(Level::Note, "quorum_at_edge", 0, what, "add nodes with `reeve cluster add-node`");
+            self.add(Level::Note, "quorum_at_edge", 0, what, "add nodes with `reeve host invite node`");
         }
         if voters > 2 && voters.is_multiple_of(2) {
             let what = format!("{voters} voters tolerate no more failures than {} do", voters - 1);

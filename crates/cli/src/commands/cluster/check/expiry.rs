@@ -8,6 +8,7 @@ use reeve_proto::paging;
 
 use super::alarms::{Alarm, Level, length};
 use crate::commands::cluster::node_status;
+use crate::connect::sql_identity;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
@@ -47,9 +48,10 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     Ok(holders)
 }
 
-/// False for sign-in sessions and API tokens, which are meant to expire.
+/// False for sign-in sessions and API tokens, which are meant to expire, and for the identity that `reeve psql`
+/// enrolls again by itself.
 fn is_enrolled(id: &str) -> bool {
-    !matches!(id.split('/').nth(3), Some("sso" | "token"))
+    !matches!(id.split('/').nth(3), Some("sso" | "token")) && !sql_identity::has_id(id)
 }
 
 impl Holder {

@@ -1,0 +1,153 @@
+//! `reeve setup`: turns this machine into a working installation, with a node, an agent, a backup store and an admin.
+//!
+//! ```text
+//! checks ─► create the cluster ─► start the node ─► start the agent ─► add the store ─► identity for psql
+//! ```
+//! Each step is skipped if it is already done, so the command can be repeated after a failure.
+
+mod new_cluster;
+mod store;
+mod summary;
+
+use clap::Args;
+use serde_json::json;
+
+use self::new_cluster::NewCluster;
+use self::store::FirstStore;
+use self::summary::Summary;
+use crate::args::dry_run::{self, DryRunArgs};
+use crate::commands::backup::store::Bucket;
+use crate::commands::host::external::ExternalArgs;
+use crate::commands::host::invite::name;
+use crate::commands::host::machine::{self, Machine, MachineArgs};
+use crate::failure::Failure;
+use crate::session::Session;
+
+const AFTER_HELP: &str = "Examples:
+  reeve setup --store /mnt/backups
+  reeve setup --store /mnt/backups --name hospital --region vn --allow 10.0.0.0/8
+  reeve setup --store s3://backups/reeve --access-key-file access.key --secret-key-file secret.key
+  reeve setup --store /mnt/backups --postgres postgres://reeve@db.example:5432 \\
+    --server-ca provider.pem --password-file /etc/reeve/db-password
+
+Run the command with sudo, unless you add --dir. The user who runs sudo becomes the cluster's first admin.
+The command checks the machine first, and changes nothing if a check fails.
+After a failure, repeat the command with the same options.";
+
+/// Set up this machine as a new cluster: a node, PostgreSQL, the console and backups
+#[derive(Debug, Args)]
+#[command(
+    after_help = AFTER_HELP,
+    override_usage = "reeve setup [OPTIONS] --store <STORE>",
+    mut_arg("external", |external| external.long("postgres"))
+)]
+pub struct Setup {
+    // The field is not called `store`, because `args::flags` turns a value with that id into lower case.
+    /// Where backups go: a folder on another disk or machine, or s3://bucket/prefix
+    #[arg(long = "store", value_name = "STORE")]
+    url: String,
+    /// The cluster's name
+    #[arg(long, default_value = "main", value_parser = name)]
+    name: String,
+    /// The region that this machine is in
+    #[arg(long, default_value = "local", value_parser = name)]
+    region: String,
+    /// The first admin's name; by default your login name
+    #[arg(long, value_parser = name, value_name = "NAME")]
+    admin: Option<String>,
+    #[command(flatten)]
+    trial: DryRunArgs,
+    #[command(flatten)]
+    machine: MachineArgs,
+    #[command(flatten)]
+    server: ExternalArgs,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
+    let group = name(&format!("{}-1", args.region));
+    let group =
+        group.map_err(|why| Failure::usage("--region is too long for the name of its first group", why))?;
+    let store = FirstStore::new(&args.url, args.bucket)?;
+    let machine = Machine::new(&args.machine, args.server.server("--postgres")?)?;
+    let admin = args.admin.unwrap_or_else(|| admin_name(&machine.account.name));
+    let cluster = NewCluster { machine: &machine, name: &args.name, region: &args.region, admin: &admin };
+
+    let is_new = !machine.has_node();
+    let mut problems = machine.check(store.folder());
+    problems.extend(cluster.check().err());
+    if is_new {
+        problems.extend(store.check(args.trial.dry_run).await.err());
+    }
+    machine::refuse(&problems, session)?;
+    if let Some(folder) = store.folder().filter(|folder| machine.shares_disk_with(folder)) {
+        session.complain(&format!(
+            "warning: {} is on the same disk as the data; if that disk fails, the backups are lost too",
+            folder.display()
+        ));
+    }
+    if args.trial.dry_run {
+        let would =
+            format!("every check passed, and cluster {} would be set up on {}", args.name, machine.host);
+        return dry_run::tell(session, would, json!({ "cluster": args.name, "host": machine.host }));
+    }
+
+    let _lock = machine.lock()?;
+    session.say(match is_new {
+        true => "every check passed; creating the cluster",
+        false => "this machine has the cluster already; whatever is set up keeps its settings",
+    });
+    let admin = machine::session_as(&cluster.install()?, session);
+    machine.start_node(&admin).await?;
+    let is_added = store.is_added(&admin).await?;
+    if !is_added {
+        store.check(true).await?;
+        if let Some(folder) = store.folder() {
+            machine.share_store(folder)?;
+            machine.start_node(&admin).await?;
+        }
+    }
+    session.say("the node is running; starting the agent");
+    let group = machine.start_agent(&admin, &machine.agent_name(), &args.region, &group).await?;
+    let url = store.url.clone();
+    if !is_added {
+        session.say("the agent is ready; testing and adding the store");
+        store.add(&group.region, &admin).await?;
+    }
+    machine.account.save_sql_identity(&args.name, &admin).await?;
+    store::wait_for_registry_backup(&admin).await?;
+    if let Some(instructions) = machine.instructions() {
+        session.say(&instructions);
+    }
+    session.print(&Summary::new(&machine, args.name, group, url)?)
+}
+
+/// The login name, unless it is root's or is not a valid name.
+fn admin_name(login: &str) -> String {
+    let valid = name(&login.replace(['.', '_'], "-")).ok();
+    valid.filter(|name| name != "root").unwrap_or_else(|| "admin".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_admin_is_named_after_the_login() {
+        for (login, admin) in
+            [("ann", "ann"), ("Ann.Lee", "ann-lee"), ("root", "admin"), ("", "admin"), ("a@b", "admin")]
+        {
+            assert_eq!(admin_name(login), admin);
+        }
+    }
+
+    #[test]
+    fn a_store_keeps_its_case_and_an_external_server_takes_no_allowlist() {
+        let parse = |words: &str| crate::app::command().try_get_matches_from(words.split(' '));
+        let matches = parse("reeve setup --store /mnt/Backups --postgres db.example --port 8400").unwrap();
+        let (_, setup) = matches.subcommand().unwrap();
+        assert_eq!(setup.get_one::<String>("url").unwrap(), "/mnt/Backups");
+        assert!(parse("reeve setup --store s --postgres db.example --allow 10.0.0.0/8").is_err());
+    }
+}

@@ -1,0 +1,75 @@
+//! The result of `reeve setup`: what runs, the key to keep, and the next commands.
+
+use std::path::PathBuf;
+
+use reeve_client::v1;
+use serde::Serialize;
+
+use crate::commands::host::machine::Machine;
+use crate::failure::Failure;
+use crate::files;
+use crate::output::{Page, Show, pairs};
+
+/// It holds the root key, so it does not implement `Debug`.
+#[derive(Serialize)]
+pub(super) struct Summary {
+    cluster: String,
+    node: String,
+    console: String,
+    region: String,
+    group: String,
+    store: String,
+    context_file: PathBuf,
+    root_key_file: PathBuf,
+    /// `None` if the file was removed, after the cluster changed to another key provider.
+    root_key: Option<String>,
+}
+
+impl Summary {
+    pub(super) fn new(
+        machine: &Machine,
+        cluster: String,
+        group: v1::Group,
+        store: String,
+    ) -> Result<Summary, Failure> {
+        let key_file = machine.root_key();
+        Ok(Summary {
+            cluster,
+            node: machine.advertised().api,
+            console: machine.console_url(),
+            region: group.region,
+            group: group.name,
+            store,
+            context_file: machine.account.context_file.clone(),
+            root_key_file: key_file.to_owned(),
+            root_key: key_file.exists().then(|| files::read_text(key_file)).transpose()?,
+        })
+    }
+}
+
+impl Show for Summary {
+    fn page(&self) -> Page {
+        let mut page = pairs([
+            ("cluster", self.cluster.clone()),
+            ("node", self.node.clone()),
+            ("console", format!("{}  sign in with `reeve console`", self.console)),
+            ("region", self.region.clone()),
+            ("group", self.group.clone()),
+            ("backups", self.store.clone()),
+            ("your context", self.context_file.display().to_string()),
+        ]);
+        if let Some(key) = &self.root_key {
+            page = page.and(format!(
+                "Keep this root key away from this machine and from the store. No backup can be read without it.\n\
+                 \n  {key}\n\n\
+                 The key is also in {}. A file with that one line works with `reeve recover --key-file`.",
+                self.root_key_file.display()
+            ));
+        }
+        page.and(format!(
+            "Next, push your migration folder and create a tenant:\n  reeve schema push app migrations\n  \
+             reeve tenant create acme --region {} --channel app",
+            self.region
+        ))
+    }
+}

@@ -1,0 +1,133 @@
+//! Tests `reeve setup --dir`, with plain processes on the loopback interface.
+
+use std::fs::{self, Permissions};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::{free_ports, program};
+use serde_json::Value;
+
+use crate::fixture::service::{Service, postmaster};
+use crate::fixture::{back_up_and_restore, replicated, run, text, three_voters, wait};
+
+#[test]
+fn one_command_sets_up_a_machine_and_can_be_repeated_and_the_cluster_grows() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let user = User(dir.path());
+    let ports = free_ports(40)?;
+    let first = ports.windows(14).position(|some| some[13] == some[0] + 13).context("no adjacent ports")?;
+    let (base, postgres) = (ports[first], ports[first + 4]);
+    let spare: Vec<u16> = ports.iter().copied().filter(|port| !(base..base + 14).contains(port)).collect();
+    let setup =
+        format!("setup --store Store --dir home --host 127.0.0.1 --port {base} --postgres-port {postgres}");
+    let [home, store] = ["home", "Store"].map(|name| dir.path().join(name));
+
+    let taken = TcpListener::bind(("127.0.0.1", postgres))?;
+    user.fails(&setup, 4, "--postgres-port")?;
+    drop(taken);
+    ensure!(user.ok(&format!("{setup} --dry-run"))?.contains("nothing was changed"));
+    ensure!(fs::read_dir(dir.path())?.next().is_none(), "a check changed something");
+
+    // The first run fails after the node has started and the agent has joined.
+    fs::create_dir_all(home.join("reeve-agent.log"))?;
+    user.fails(&setup, 1, "reeve-agent.log")?;
+    let cluster_id = user.json("cluster status")?["cluster_id"].take();
+    fs::remove_dir(home.join("reeve-agent.log"))?;
+    let printed = user.ok(&setup)?;
+    let key = fs::read_to_string(home.join("node/root.key"))?;
+    ensure!(printed.lines().any(|line| line.trim() == key), "{printed}");
+    ensure!(cluster_id.is_string() && user.json("cluster status")?["cluster_id"] == cluster_id);
+
+    fs::create_dir(dir.path().join("migrations"))?;
+    fs::write(dir.path().join("migrations/V1__patients.sql"), "CREATE TABLE patient (name text);")?;
+    for next in printed.lines().filter_map(|line| line.strip_prefix("  reeve ")) {
+        user.ok(&next.replace("acme", "cho-ray"))?;
+    }
+    ensure!(user.ok("psql cho-ray -- -XAtc select(6*7)")? == "42");
+    ensure!(user.ok("console --no-browser")?.starts_with(&format!("https://127.0.0.1:{}/", base + 2)));
+    back_up_and_restore(|words| user.json(words))?;
+
+    let before = postmaster(&home.join("agent/postgres"))?;
+    ensure!(text(&user.json(&setup)?["root_key"]) == key);
+    ensure!(postmaster(&home.join("agent/postgres"))? == before, "PostgreSQL was restarted");
+    ensure!(user.ok("psql cho-ray -- -XAtc select(6*7)")? == "42");
+    user.fails(&format!("{setup} --name other"), 4, "same --name")?;
+    ensure!(fs::read_dir(store.join("registry"))?.next().is_some(), "the registry has no backup");
+    let second = setup.replace("--dir home", "--dir second --name second");
+    user.fails(&second, 4, "reeve recover")?;
+
+    let mut services = Vec::new();
+    for (name, ports) in ["n2", "n3"].into_iter().zip(spare.chunks(3)) {
+        let (api, peer, http) = (ports[0], ports[1], ports[2]);
+        user.ok(&format!("host invite node 127.0.0.1 --port {api} --peer-port {peer} --http 127.0.0.1:{http} --out invitation"))?;
+        user.ok(&format!("host join invitation --dir {name}"))?;
+        services.push(Service::start("reeve-registry", &dir.path().join(name).join("registry.toml"))?);
+    }
+    wait("three voters", || three_voters(&user.json("cluster status")?))?;
+    for (name, ports) in ["db2", "db3"].into_iter().zip(spare[6..].chunks(2)) {
+        let (port, http) = (ports[0], ports[1]);
+        user.ok(&format!(
+            "host invite agent 127.0.0.1 --name {name} --region local --group local-1 --allow 127.0.0.1 \
+             --port {port} --http 127.0.0.1:{http} --out invitation"
+        ))?;
+        user.ok(&format!("host join invitation --dir {name}"))?;
+        services.push(Service::start("reeve-agent", &dir.path().join(name).join("agent.toml"))?);
+    }
+    wait("two standbys", || replicated(&user.json("group get local-1")?))?;
+
+    // Without its data, as when a disk is not mounted, the node is not created again.
+    user.stop();
+    fs::rename(home.join("node/data"), dir.path().join("data"))?;
+    user.fails(&setup, 4, "earlier installation")?;
+    ensure!(!home.join("node/data").exists());
+    Ok(())
+}
+
+/// Runs `reeve` in a folder with its own context file. Dropping this value stops what `reeve setup` started.
+struct User<'a>(&'a Path);
+
+impl User<'_> {
+    fn command(&self, words: &str) -> Result<Command> {
+        let mut command = Command::new(program("reeve")?);
+        command.args(words.split(' ')).current_dir(self.0);
+        command.env("REEVE_CONFIG", self.0.join("config/config.toml"));
+        // Other programs may fill this machine's disk.
+        command.env("REEVE_AGENT_HEALTH__MIN_FREE_DISK", "1MB");
+        Ok(command)
+    }
+
+    fn ok(&self, words: &str) -> Result<String> {
+        run(&mut self.command(words)?)
+    }
+
+    fn json(&self, words: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.ok(&format!("{words} -o json"))?)?)
+    }
+
+    fn fails(&self, words: &str, expected: i32, why: &str) -> Result<()> {
+        let output = self.command(words)?.output()?;
+        let (code, messages) = (output.status.code(), String::from_utf8(output.stderr)?);
+        ensure!(code == Some(expected) && messages.contains(why), "reeve {words}: {code:?} {messages}");
+        Ok(())
+    }
+
+    /// Stops the agent and then the node, and waits until each has exited.
+    fn stop(&self) {
+        let script = "for file in home/reeve-agent.pid home/reeve-registry.pid; do
+            pid=$(cat $file) && rm $file && kill $pid || continue
+            while grep -qsa reeve /proc/$pid/cmdline; do sleep 0.1; done
+        done";
+        let _ = run(Command::new("sh").args(["-c", script]).current_dir(self.0));
+    }
+}
+
+impl Drop for User<'_> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

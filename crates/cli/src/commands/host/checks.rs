@@ -91,6 +91,8 @@ pub(super) fn agent(layout: &Layout, agent: &NewAgent, node: String) -> Result<(
     let output = layout.as_owner(|| {
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let (config, ca_file) = (folder.path().join("agent.toml"), folder.path().join("server-ca.crt"));
+        // The check of an external server writes a file to the data folder.
+        settings.insert("data_dir".to_owned(), text(folder.path()));
         if let Some(server) = &agent.external {
             write_readable(&ca_file, &server.ca_pem)?;
             let paths = toml! {

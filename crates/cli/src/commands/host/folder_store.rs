@@ -17,7 +17,7 @@ use super::layout::{Layout, Service};
 use super::process::systemctl;
 use crate::failure::Failure;
 
-const NODE_FOLDERS: [&str; 2] = ["audit", "registry"];
+const NODE_FOLDERS: [&str; 2] = ["audit", reeve_domain::backup::registry::FOLDER];
 /// The agent creates these folders itself, because their presence shows that the store is mounted.
 const AGENT_FOLDERS: [&str; 3] = ["instances", "keys", "tenants"];
 /// The folders that the systemd units hide from the services, or make read-only.

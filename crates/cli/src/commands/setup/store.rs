@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use reeve_domain::audit::store::layout::MARKER;
+use reeve_domain::backup::registry;
 use reeve_storage::store::{Location, StoreError};
 
 use crate::commands::backup::store::{self, Bucket};
@@ -48,7 +49,7 @@ impl FirstStore {
             Failure::new(Exit::Conflict, format!("{} holds another cluster's {what}", self.url), "")
         };
         let opened = store::open(&self.location, &options, keys.as_ref()).map_err(unusable)?;
-        if !opened.list_below("registry").await.map_err(unusable)?.is_empty() {
+        if !opened.list_below(registry::FOLDER).await.map_err(unusable)?.is_empty() {
             let fix =
                 "to bring that cluster back, use `reeve recover`; for a new cluster, choose an empty store";
             return Err(used("registry backups").fix(fix));

@@ -129,6 +129,10 @@ fn dissolve_copy(state: &mut State, original: &Name, copy: &Name) {
     state.store_copies.remove(copy);
     state.store_checks.remove(copy);
     state.backup_stores.remove(copy);
+    // The rule about the registry's backups belongs to the place, so the rule moves to the original's name.
+    if state.stores_without_registry.remove(copy).is_some() {
+        state.stores_without_registry.insert(original.clone());
+    }
     for tenant in state.backups.clone().keys() {
         backup::edit(state, tenant, |catalog| {
             catalog.incomplete.retain(|at| at.store != *copy);

@@ -1,6 +1,7 @@
 mod fixture;
 mod folder_store;
 mod forged;
+mod from_store;
 mod golden;
 mod s3_store;
 

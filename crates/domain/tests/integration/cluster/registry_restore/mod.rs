@@ -1,4 +1,5 @@
 //! Tests of restoring a State into a new cluster.
 
 pub(crate) mod agent_records;
+mod from_store;
 pub(crate) mod snapshot;

@@ -1,0 +1,144 @@
+//! Tests how a restored State learns where its store is and what the store holds, and the forecast that follows.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::audit::store::{self as audit_store, UsedStore};
+use reeve_domain::backup::wal_archive::{self, Range};
+use reeve_domain::backup::{Backup, Command, store};
+use reeve_domain::cluster::registry_restore::forecast::{self, Expected, Forecast, Obstacle};
+use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, Inventory};
+use reeve_domain::{BackupId, Stamp, State};
+
+use crate::backup::fixture::{HOUR, add_store, tenant};
+use crate::backup::store_copies::copy;
+use crate::backup::wal_archive::{archiving, report, send};
+use crate::fixture::{TestCluster, name};
+
+const MOVED: &str = "file:///srv/moved";
+
+/// A store whose archives have WAL until the given times. The store has none of the tenants' backups.
+fn inventory(url: &str, archives: &[(&str, u64)]) -> Inventory {
+    let found = |(folder, until): &(&str, u64)| {
+        let range = Range { from: Stamp(1), until: Stamp(*until) };
+        ((*folder).to_owned(), FoundArchive { postgres: 15, range })
+    };
+    Inventory { url: url.to_owned(), archives: archives.iter().map(found).collect(), ..Inventory::default() }
+}
+
+fn adopt(world: &TestCluster, inventory: &Inventory, newer: Vec<Backup>) -> (State, Forecast) {
+    let mut state = world.state.clone();
+    let store = found_store::identify(&state, inventory).unwrap().clone();
+    let notes = found_store::adopt(&mut state, &store, None, inventory, newer);
+    let forecast = forecast::of(&state, &store, inventory, state.clock, notes);
+    (state, forecast)
+}
+
+/// The source of cho-ray, which is tenant 1 on the group vn-1.
+fn source(forecast: &Forecast) -> &Expected {
+    let mut tenants = forecast.groups.iter().flat_map(|group| &group.tenants);
+    &tenants.find(|one| one.id == tenant(1)).unwrap().source
+}
+
+fn has_note(forecast: &Forecast, text: &str) -> bool {
+    forecast.notes.iter().any(|note| note.what.contains(text))
+}
+
+#[test]
+fn an_archive_is_used_to_its_real_end_whatever_the_backup_lists() {
+    let mut world = archiving();
+    let end = world.now + 5 * HOUR;
+    // The fixture's servers have the system identifier 1.
+    let unlisted = inventory(MOVED, &[("vn-1.1.0", end), ("vn-1.9.0", end), ("vn-3.7.0", end)]);
+    let (state, forecast) = adopt(&world, &unlisted, Vec::new());
+    assert_eq!(state.backup_stores[&name("wal")].url, MOVED);
+    assert_eq!(source(&forecast), &Expected::Archive(Stamp(end)));
+    assert_eq!(wal_archive::of(&state, &name("vn-1")).len(), 1);
+    assert!(has_note(&forecast, "vn-1.9.0") && has_note(&forecast, "vn-3.7.0"), "{forecast:?}");
+    assert_eq!(forecast.new_group, name("vn-4"));
+
+    // The backup lists the archive before its first base backup, and then with an old end.
+    let listed = inventory(MOVED, &[("vn-1.42.0", end)]);
+    for ranges in [&[][..], &[(0, 500)]] {
+        let archived = report(&world, "vn-1", ranges);
+        send(&mut world, archived);
+        assert_eq!(source(&adopt(&world, &listed, Vec::new()).1), &Expected::Archive(Stamp(end)));
+    }
+    let (state, forecast) = adopt(&world, &inventory("file:///mnt/wal", &[]), Vec::new());
+    assert!(wal_archive::of(&state, &name("vn-1")).is_empty());
+    assert_eq!(source(&forecast), &Expected::Nothing);
+    assert!(has_note(&forecast, "vn-1.42.0 is not in the store"), "{forecast:?}");
+}
+
+#[test]
+fn the_catalog_gains_newer_backups_and_forgets_those_that_the_store_lacks() {
+    let mut world = archiving();
+    let known = world.back_up(1);
+    let mut newer = world.catalog(1).backups[0].clone();
+    (newer.at.id, newer.data_time) = (BackupId::from_random(7), Stamp(world.now + HOUR));
+    let mut found = inventory("file:///mnt/wal", &[]);
+    found.backups.insert(tenant(1), [known.clone(), newer.at.id.clone()].into());
+    assert_eq!(found_store::unlisted_backups(&world.state, &tenant(1), &found), [BackupId::from_random(7)]);
+    assert!(found_store::is_newer(&world.state, &tenant(1), newer.data_time));
+
+    found.backups.get_mut(&tenant(1)).unwrap().remove(&known);
+    let (state, forecast) = adopt(&world, &found, vec![newer.clone()]);
+    assert_eq!(source(&forecast), &Expected::Backup(newer.data_time));
+    assert_eq!(state.backups[&tenant(1)].backups, [newer]);
+    assert!(has_note(&forecast, "that the store does not have (1)"), "{forecast:?}");
+
+    // The tenant's only backup is in `wal`, and the recovery gets the region's former store.
+    let (_, forecast) = adopt(&world, &inventory("file:///mnt/vn", &[]), Vec::new());
+    assert_eq!(source(&forecast), &Expected::OtherStore(name("wal")));
+}
+
+#[test]
+fn the_former_copy_becomes_the_original_and_begins_a_new_audit_store() {
+    let mut world = archiving();
+    world.backup(Command::AddStore(copy("far", "wal", "vn"))).unwrap();
+    let used = UsedStore::of(&world.state.backup_stores[&name("wal")]);
+    world.state.audit_store.used.push(used);
+
+    let (state, forecast) = adopt(&world, &inventory("file:///mnt/far", &[]), Vec::new());
+    assert_eq!(store::current(&state, &name("vn")).unwrap().url, "file:///mnt/far");
+    assert!(state.store_copies.is_empty() && !state.backup_stores.contains_key(&name("far")));
+    assert!(state.audit_store.used.is_empty() && has_note(&forecast, "audit records"), "{forecast:?}");
+
+    // A moved original keeps its copy and its audit records.
+    let moved = Inventory { has_audit_records: true, ..inventory(MOVED, &[("vn-1.1.0", world.now)]) };
+    let (state, _) = adopt(&world, &moved, Vec::new());
+    assert_eq!(audit_store::choose(&state, "").unwrap().url, MOVED);
+    assert!(state.store_copies.contains_key(&name("far")));
+}
+
+#[test]
+fn a_store_is_identified_by_its_contents_before_its_url() {
+    let mut world = archiving();
+    world.backup(add_store("eu", "eu")).unwrap();
+    let at_vns_path = inventory("file:///mnt/wal", &[("eu-1.1.0", 1)]);
+    assert_eq!(found_store::identify(&world.state, &at_vns_path).unwrap().name, name("eu"));
+    let refused = found_store::identify(&world.state, &inventory(MOVED, &[])).unwrap_err();
+    assert!(refused.contains("matches none") && refused.contains("file:///mnt/eu"), "{refused}");
+}
+
+#[test]
+fn only_silent_groups_of_the_stores_region_and_one_version_are_recovered() {
+    let world = archiving();
+    let mut found = inventory(MOVED, &[("vn-1.1.0", world.now + HOUR), ("vn-2.1.0", world.now + HOUR)]);
+    found.archives.get_mut("vn-2.1.0").unwrap().postgres = 17;
+    let (_, forecast) = adopt(&world, &found, Vec::new());
+    let obstacles = |answering: &BTreeSet<String>| -> Vec<Option<Obstacle>> {
+        let postgres = forecast.postgres(answering);
+        forecast.groups.iter().map(|group| forecast.obstacle(group, answering, postgres)).collect()
+    };
+    let names: Vec<&str> = forecast.groups.iter().map(|group| group.name.as_str()).collect();
+    assert_eq!(names, ["vn-1", "eu-1", "vn-2"]);
+    assert_eq!(
+        obstacles(&BTreeSet::new()),
+        [None, Some(Obstacle::OtherRegion), Some(Obstacle::OtherVersion(17))]
+    );
+    let address = "vn-1.db:5432".to_owned();
+    assert_eq!(
+        obstacles(&BTreeSet::from([address.clone()])),
+        [Some(Obstacle::Answers(address)), Some(Obstacle::OtherRegion), None]
+    );
+}

@@ -1,0 +1,70 @@
+//! Tests how `reeve recover` reads a folder store.
+
+use std::fs;
+use std::path::Path;
+
+use reeve_consensus::read_survivor;
+use reeve_domain::Command;
+use reeve_domain::backup::{self, store};
+use reeve_domain::values::Name;
+use serde_json::{Value, json};
+
+use super::fixture::{KEY, TestRegistry, key};
+use crate::backup::from_store;
+use crate::keys::open_or_make;
+
+async fn read(store: &Path, key: [u8; 32], node: Value) -> Result<Value, String> {
+    let work = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.display());
+    let request = json!({ "url": url, "key": hex::encode(key), "work": work.path(), "node": node });
+    from_store::run(serde_json::from_value(request).unwrap()).await.map_err(|error| error.to_string())
+}
+
+fn put(store: &Path, name: &str, bytes: &[u8]) {
+    reeve_storage::files::write(&store.join(name), bytes).unwrap();
+}
+
+#[tokio::test]
+async fn a_moved_store_is_restored_from_its_newest_intact_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("moved");
+    fs::create_dir(&folder).unwrap();
+    let refused = read(&folder, KEY, Value::Null).await.unwrap_err();
+    assert!(refused.contains("no complete backup") && !folder.join("registry").exists(), "{refused}");
+
+    let mut world = TestRegistry::busy();
+    let vn = Name::parse("vn").unwrap();
+    world.ask(Command::Backup(backup::Command::AddStore(store::Add {
+        name: vn.clone(),
+        region: vn.clone(),
+        url: "file:///mnt/backups".to_owned(),
+        s3: None,
+        pitr_days: None,
+        copy_of: None,
+        registry_backups: None,
+    })));
+    let file = world.save();
+    put(&folder, "registry/hospital-c-1-1764000001000-r9.snapshot", &file[..file.len() / 2]);
+    let refused = read(&folder, KEY, Value::Null).await.unwrap_err();
+    assert!(refused.contains("every backup of the registry"), "{refused}");
+    put(&folder, "registry/hospital-c-1-1764000000000-r8.snapshot", &file);
+    let refused = read(&folder, [9; 32], Value::Null).await.unwrap_err();
+    assert!(refused.contains("was encrypted with root key"), "{refused}");
+
+    // Only an archive with a finished base backup counts.
+    for archive in ["vn-1.7.0", "vn-2.8.0"] {
+        put(&folder, &format!("instances/{archive}/archive/reeve/15-1/0000000100000000/segment.zst"), b"");
+    }
+    put(&folder, "instances/vn-1.7.0/backup/reeve/20260101-000000F/backup.manifest", b"");
+    let out = dir.path().join("new");
+    let node = json!({ "out": out, "api": "n9.example:7400", "peer": "n9.example:7401", "admin": "vera" });
+    let made = read(&folder, KEY, node).await.unwrap();
+    let notes = made["forecast"]["notes"].to_string();
+    assert!(notes.contains("r9.snapshot is damaged"), "{notes}");
+    assert!(notes.contains("vn-1.7.0") && !notes.contains("vn-2.8.0"), "{notes}");
+
+    let data = out.join(format!("n{}/data", made["node_id"]));
+    let sealer = open_or_make(&data, "hospital", &key()).unwrap();
+    let (state, _) = read_survivor(&data, "hospital", sealer, |_| Ok(())).unwrap();
+    assert_eq!(state.backup_stores[&vn].url, format!("file://{}", folder.display()));
+}

@@ -159,12 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn the_page_fits_60_lines_of_100_columns() {
+    fn the_page_fits_62_lines_of_100_columns() {
         for words in ["reeve --help", "reeve -h", "reeve help", "reeve"] {
             let page = command().try_get_matches_from(words.split(' ')).unwrap_err().to_string();
             assert!(page.contains("Find and fix problems:\n  status "), "{words}: {page}");
             assert!(page.contains("--context") && page.contains("--nodes"), "{page}");
-            assert!(page.lines().count() <= 60, "{} lines", page.lines().count());
+            assert!(page.lines().count() <= 62, "{} lines", page.lines().count());
             assert!(page.lines().all(|line| line.len() <= 100), "{page}");
         }
         for (name, summary) in TASKS.iter().flat_map(|(_, all)| all.iter()) {

@@ -8,5 +8,6 @@ mod hosts;
 mod kubernetes;
 mod monitoring;
 mod packages;
+mod recover;
 mod setup;
 mod upgrade;

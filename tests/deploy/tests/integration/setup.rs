@@ -89,10 +89,10 @@ fn one_command_sets_up_a_machine_and_can_be_repeated_and_the_cluster_grows() -> 
 }
 
 /// Runs `reeve` in a folder with its own context file. Dropping this value stops what `reeve setup` started.
-struct User<'a>(&'a Path);
+pub struct User<'a>(pub &'a Path);
 
 impl User<'_> {
-    fn command(&self, words: &str) -> Result<Command> {
+    pub fn command(&self, words: &str) -> Result<Command> {
         let mut command = Command::new(program("reeve")?);
         command.args(words.split(' ')).current_dir(self.0);
         command.env("REEVE_CONFIG", self.0.join("config/config.toml"));
@@ -101,15 +101,15 @@ impl User<'_> {
         Ok(command)
     }
 
-    fn ok(&self, words: &str) -> Result<String> {
+    pub fn ok(&self, words: &str) -> Result<String> {
         run(&mut self.command(words)?)
     }
 
-    fn json(&self, words: &str) -> Result<Value> {
+    pub fn json(&self, words: &str) -> Result<Value> {
         Ok(serde_json::from_str(&self.ok(&format!("{words} -o json"))?)?)
     }
 
-    fn fails(&self, words: &str, expected: i32, why: &str) -> Result<()> {
+    pub fn fails(&self, words: &str, expected: i32, why: &str) -> Result<()> {
         let output = self.command(words)?.output()?;
         let (code, messages) = (output.status.code(), String::from_utf8(output.stderr)?);
         ensure!(code == Some(expected) && messages.contains(why), "reeve {words}: {code:?} {messages}");

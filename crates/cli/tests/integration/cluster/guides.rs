@@ -63,7 +63,7 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
 
     let before = operator.status().await?;
     operator.lose_everything()?;
-    let blocks = guide_steps::steps("Recover from total loss")?;
+    let blocks = guide_steps::steps("Recover only the registry")?;
     let second = blocks.iter().position(|step| step.words.starts_with("reeve cluster recover"));
     let (restore, recover) = blocks.split_at(second.context("the guide lacks `cluster recover`")?);
     operator.carry_out(restore, &[]).await?;

@@ -1,0 +1,144 @@
+//! Tests `reeve recover --dir` after the loss of a machine that `reeve setup --dir` has set up.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use reeve_local::{free_ports, program};
+use serde_json::Value;
+
+use crate::fixture::service::postmaster;
+use crate::fixture::{list, run, text, wait};
+use crate::setup::User;
+
+/// Each tenant, sorted by slug, and its number of rows.
+const TENANTS: [(&str, u32); 2] = [("bach-mai", 250), ("cho-ray", 100)];
+
+#[test]
+fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    let (_, old_machine) = machine()?;
+    let key = user.json(&format!("setup --store store {old_machine}"))?["root_key"].take();
+    let (start, end) = text(&key).split_at(32);
+    fs::write(at("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
+
+    fs::create_dir(at("migrations"))?;
+    fs::write(at("migrations/V1__patients.sql"), "CREATE TABLE patient (number integer);")?;
+    user.ok("schema push app migrations")?;
+    let mut ids = Vec::new();
+    for (slug, _) in TENANTS {
+        user.ok(&format!("tenant create {slug} --region local --channel app --domain {slug}.example"))?;
+        ids.push(user.json(&format!("resolve {slug}"))?["tenant_id"].take());
+    }
+    user.ok("cluster join-token --role service --name portal --out portal.token")?;
+    user.ok("cluster enroll --token-file portal.token --name portal --dir portal")?;
+    wait("the first base backup", || window_is_open(&user))?;
+
+    // While the old machine runs, a recovery lists the tenants but refuses to begin.
+    let (port, new_machine) = machine()?;
+    let elsewhere = new_machine.replace("--dir home", "--dir other");
+    let too_early = format!("recover store --key-file pasted.key {elsewhere}");
+    wait("a registry backup with the tenants and the service", || {
+        let output = user.command(&format!("{too_early} --dry-run -o json"))?.output()?;
+        let report: Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(states(&report) == ["not_recovered"; 2], "{report}");
+        ensure!(list(&report["services"]).any(|service| service == "portal"), "{report}");
+        Ok(())
+    })?;
+    user.fails(&too_early, 4, "an old registry node")?;
+    ensure!(!at("other").exists());
+
+    // These rows are newer than the base backup, and than the archive's end in the registry's backup.
+    for (slug, rows) in TENANTS {
+        sql(&user, slug, &format!("INSERT INTO patient SELECT generate_series(1, {rows})"))?;
+    }
+    let mut switch = Command::new(program("reeve-agent")?);
+    switch.arg("--config").arg(at("home/agent/agent.toml"));
+    switch.args(["psql", "--reason", "test", "--", "-Atq", "-c", "SELECT pg_walfile_name(pg_switch_wal())"]);
+    let segment = run(&mut switch)?.lines().last().context("no segment")?.to_owned();
+    wait("the rows in the archive", || {
+        let found = run(Command::new("find").arg(at("store")).args(["-name", &format!("{segment}-*.zst")]))?;
+        ensure!(!found.is_empty(), "{segment} is not archived");
+        Ok(())
+    })?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+    fs::rename(at("store"), at("Moved"))?;
+
+    let recover = format!("recover Moved --key-file pasted.key {new_machine}");
+    let expected = user.json(&format!("{recover} --dry-run"))?;
+    ensure!(states(&expected) == ["expected"; 2] && !at("home").exists(), "{expected}");
+    // The first run fails after the registry is restored and the lost group is fenced.
+    fs::create_dir_all(at("home/reeve-agent.log"))?;
+    user.fails(&recover, 1, "reeve-agent.log")?;
+    fs::remove_dir(at("home/reeve-agent.log"))?;
+    let report = user.json(&recover)?;
+    ensure!(states(&report) == ["recovered"; 2] && report["group"] == "local-2", "{report}");
+    ensure!(
+        list(&report["tenants"]).all(|row| row["method"] == "server" && row["data_time"] != ""),
+        "{report}"
+    );
+    ensure!(user.json(&recover)?["tenants"] == report["tenants"], "a second run changed the report");
+
+    let portal = format!(
+        "--nodes 127.0.0.1:{port} --ca portal/root.crt --cert portal/client.crt --key portal/client.key"
+    );
+    for ((slug, rows), id) in TENANTS.into_iter().zip(ids) {
+        ensure!(
+            sql(&user, slug, "SELECT count(*) FROM patient")? == rows.to_string(),
+            "{slug} has lost rows"
+        );
+        let found = user.json(&format!("resolve {slug}.example {portal}"))?;
+        ensure!(found["tenant_id"] == id && found["group"] == "local-2", "{found}");
+    }
+
+    // Backups of every kind go to the store's new location.
+    user.ok("backup create cho-ray")?;
+    wait("the new group's base backup", || window_is_open(&user))?;
+    let cluster_id = user.json("cluster status")?["cluster_id"].take();
+    wait("a backup of the new registry", || {
+        let mut names = fs::read_dir(at("Moved/registry"))?.flatten().map(|entry| entry.file_name());
+        names.find(|name| name.to_string_lossy().contains(text(&cluster_id))).context("none yet")
+    })?;
+    wait("the new agent's audit records", || Ok(fs::metadata(at("Moved/audit/members/local-2"))?))?;
+    ensure!(!at("store").exists(), "something was written to the store's old path");
+    Ok(())
+}
+
+/// The node's port, and the options for a machine in the folder `home` whose ports are free.
+fn machine() -> Result<(u16, String)> {
+    let ports = free_ports(40)?;
+    let first = ports.windows(14).position(|some| some[13] == some[0] + 13).context("no adjacent ports")?;
+    let (base, postgres) = (ports[first], ports[first + 4]);
+    Ok((base, format!("--dir home --host 127.0.0.1 --port {base} --postgres-port {postgres}")))
+}
+
+fn states(report: &Value) -> Vec<&str> {
+    list(&report["tenants"]).map(|row| text(&row["state"])).collect()
+}
+
+fn window_is_open(user: &User) -> Result<()> {
+    let window = user.json("backup ls cho-ray")?["summary"]["window"].take();
+    ensure!(window["closed_reason"] == "", "{window}");
+    Ok(())
+}
+
+fn sql(user: &User, tenant: &str, statement: &str) -> Result<String> {
+    run(user.command(&format!("psql {tenant} -- -Atq -c"))?.arg(statement))
+}
+
+/// Kills the node, the agent and PostgreSQL without warning, and deletes their files.
+fn destroy(home: &Path) -> Result<()> {
+    let mut pids = vec![postmaster(&home.join("agent/postgres"))?];
+    for file in ["reeve-agent.pid", "reeve-registry.pid"] {
+        pids.insert(0, fs::read_to_string(home.join(file))?.trim().to_owned());
+    }
+    run(Command::new("sh").args(["-c", &format!("kill -KILL {}", pids.join(" "))]))?;
+    // PostgreSQL's other processes exit a moment after the postmaster, and may write until then.
+    wait("the files to be deleted", || Ok(fs::remove_dir_all(home)?))
+}

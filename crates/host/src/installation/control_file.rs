@@ -65,6 +65,22 @@ impl ControlFile {
 }
 
 impl Installation {
+    /// Whether the WAL of the last checkpoint is missing or unreadable. PostgreSQL cannot start without that WAL, and
+    /// `pg_rewind` cannot rewind the directory.
+    pub(crate) async fn has_lost_checkpoint(&self) -> Result<bool, Error> {
+        let control = self.control_file().await?;
+        for label in ["Latest checkpoint's REDO location", "Latest checkpoint location"] {
+            let mut command = self.command("pg_waldump");
+            command.args(["--quiet", "--limit=1", "--start", control.field(label)]);
+            command.args(["--timeline", control.field("Latest checkpoint's TimeLineID")]);
+            command.arg("--path").arg(self.settings.data_dir.join("pg_wal"));
+            if !command.kill_on_drop(true).output().await?.status.success() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     pub(crate) async fn control_file(&self) -> Result<ControlFile, Error> {
         let mut command = self.command("pg_controldata");
         command.env_remove("LANGUAGE").arg(&self.settings.data_dir);

@@ -27,6 +27,16 @@ const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a standby's start makes no progress for this long, the agent stops waiting to learn where the standby's WAL
 /// ends, and rewinds the standby anyway.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the WAL of a member whose start fails is checked.
+const LOST_WAL_PERIOD: Duration = Duration::from_secs(2);
+
+/// The result of an attempt to get onto the leader's timeline. Each text is the reason for a clone.
+enum Joined {
+    Yes,
+    NeedsClone(&'static str),
+    /// The former data directory is worth keeping, because it may have commits that no other member has.
+    CannotRewind(&'static str),
+}
 
 impl Member {
     pub(in crate::replication) async fn follow(&self) -> Infallible {
@@ -49,6 +59,7 @@ impl Member {
         // not stream.
         let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
         let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
+        let mut keeps_former = false;
         let why = if !self.host.installation().has_data() {
             "it has no data yet"
         } else if saved.data == Data::Incomplete {
@@ -66,8 +77,12 @@ impl Member {
             "its primary changed before its rewind was complete"
         } else {
             match self.join_timeline().await? {
-                Some(why) => why,
-                None => return Ok(()),
+                Joined::Yes => return Ok(()),
+                Joined::NeedsClone(why) => why,
+                Joined::CannotRewind(why) => {
+                    keeps_former = true;
+                    why
+                }
             }
         };
         let upstream = self.supervised(false, |_| self.reach_leader()).await.0.upstream;
@@ -75,7 +90,7 @@ impl Member {
             self.check_may_replace(self.store.get().data, &format!("a new clone ({why})"))?;
         }
         info!(why, from = upstream.name, "cloning the primary");
-        self.clone_from(&upstream, is_requested).await
+        self.clone_from(&upstream, is_requested, keeps_former).await
     }
 
     /// Keeps PostgreSQL running as a standby, if it can, while `work` runs.
@@ -92,11 +107,16 @@ impl Member {
     }
 
     /// Compares this member's history with the leader's before streaming, because PostgreSQL does not start on a
-    /// history that it cannot follow. Returns the reason if a clone is needed.
-    async fn join_timeline(&self) -> Result<Option<&'static str>, Error> {
+    /// history that it cannot follow.
+    async fn join_timeline(&self) -> Result<Joined, Error> {
         let data_dir = &self.host.settings().data_dir;
         let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
-        let (known_end, (mut session, timeline)) = self.supervised(false, both).await;
+        let (known_end, (mut session, timeline)) = tokio::select! {
+            known = self.supervised(false, both) => known,
+            () = self.wait_until_wal_is_lost() => {
+                return Ok(Joined::CannotRewind("it lacks the WAL that it needs to start or to be rewound"));
+            }
+        };
         let end = known_end.map_or_else(|| timeline::end_of_segments(data_dir), Ok)?;
         let (own, theirs) = (History::of_local_wal(data_dir, end)?, session.history(timeline).await?);
         let fork = own.fork(&theirs).filter(|fork| fork.lsn < end);
@@ -104,21 +124,21 @@ impl Member {
             self.keep_diverged_wal(own.timeline(), fork, end).await?;
         }
         if self.left_history_at().is_some() {
-            return Ok(Some(LEFT_HISTORY));
+            return Ok(Joined::NeedsClone(LEFT_HISTORY));
         }
 
         let saved = self.store.get();
         let mut abandoned = saved.topology.abandoned_epochs.iter();
         if abandoned.any(|epoch| *epoch >= saved.wal_epoch) {
-            return Ok(Some("it may have WAL of a promotion that was abandoned"));
+            return Ok(Joined::NeedsClone("it may have WAL of a promotion that was abandoned"));
         }
         if own != theirs && own.timeline() >= theirs.timeline() {
-            return Ok(Some("its timeline number conflicts with the primary's history"));
+            return Ok(Joined::NeedsClone("its timeline number conflicts with the primary's history"));
         }
         if fork.is_none() {
             let epoch = saved.topology.epoch;
             self.store.update(move |saved| saved.wal_epoch = epoch).await?;
-            return Ok(None);
+            return Ok(Joined::Yes);
         }
         self.supervised(false, |_| async {
             while !session.facts().await?.has_checkpoint {
@@ -132,7 +152,20 @@ impl Member {
         self.check_may_replace(saved.data, "a rewind")?;
         let rewound = self.rewind_from(&session.upstream).await;
         let failed = rewound.inspect_err(|error| warn!(%error, "the rewind failed"));
-        Ok(failed.err().map(|_| "its rewind failed"))
+        Ok(failed.map_or(Joined::CannotRewind("its rewind failed"), |()| Joined::Yes))
+    }
+
+    /// Waits until PostgreSQL fails to start and has lost the WAL of its last checkpoint. A start that fails for
+    /// another reason, such as a port that is in use, is no reason for a clone.
+    async fn wait_until_wal_is_lost(&self) {
+        loop {
+            sleep(LOST_WAL_PERIOD).await;
+            if self.host.postmaster().start_error().is_some()
+                && self.host.installation().has_lost_checkpoint().await == Ok(true)
+            {
+                return;
+            }
+        }
     }
 
     /// Waits until the end of this member's WAL is known. `None` if PostgreSQL cannot determine it.

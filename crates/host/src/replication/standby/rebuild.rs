@@ -25,6 +25,8 @@ use crate::replication::topology::slot_name;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
+/// The last data directory that could not be rewound, in the work folder.
+const KEPT: &str = "before-clone";
 /// The tools' `application_name`. It is not a valid member name, so the primary does not mistake them for a standby.
 const APPLICATION: &str = "reeve rebuild";
 /// `pg_basebackup` fails with this message if it has read a damaged page.
@@ -53,7 +55,13 @@ impl Member {
     }
 
     /// Replaces the data directory with a new clone. `is_requested` means that an operator asked for the clone.
-    pub(super) async fn clone_from(&self, upstream: &Upstream, is_requested: bool) -> Result<(), Error> {
+    /// With `keeps_former`, the former data directory is kept if the disk has room.
+    pub(super) async fn clone_from(
+        &self,
+        upstream: &Upstream,
+        is_requested: bool,
+        keeps_former: bool,
+    ) -> Result<(), Error> {
         let (work, data_dir) =
             (self.host.installation().work_folder(), self.host.installation().real_data_dir());
         let (clone, replaced) = (work.join("clone"), work.join("replaced"));
@@ -108,7 +116,18 @@ impl Member {
         }
         self.finish_rebuild(Data::Intact, &own_settings).await?;
         info!("the clone is complete");
-        remove_folder(&replaced).await
+        if !keeps_former || !replaced.exists() {
+            return remove_folder(&replaced).await;
+        }
+        let kept = work.join(KEPT);
+        remove_folder(&kept).await?;
+        if !has_room(&work) {
+            warn!("the former data directory is deleted, because less than a quarter of the disk is free");
+            return remove_folder(&replaced).await;
+        }
+        rename(&replaced, &kept)?;
+        warn!(folder = %kept.display(), "the former data directory is kept; delete it once it is not needed");
+        Ok(())
     }
 
     pub(super) async fn rewind_from(&self, upstream: &Upstream) -> Result<(), Error> {
@@ -263,6 +282,11 @@ fn conninfo(upstream: &Upstream) -> String {
     let options = SessionSettings::peer().text().replace('\\', r"\\");
     let address = upstream.conninfo(APPLICATION);
     format!("{address} keepalives_count=55 tcp_user_timeout=60000 options='{options}'")
+}
+
+/// Whether at least a quarter of a folder's disk is free.
+fn has_room(folder: &Path) -> bool {
+    rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail >= disk.f_blocks / 4)
 }
 
 async fn remove_folder(path: &Path) -> Result<(), Error> {

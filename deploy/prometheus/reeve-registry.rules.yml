@@ -330,6 +330,15 @@ groups:
           description: Its last heartbeat was {{ $value | humanizeDuration }} ago. Operations on its tenants wait.
           runbook_url: docs/runbooks/AgentSilent.md
 
+      - alert: ServerReverted
+        expr: max by (job, group) (reeve_group_reverted) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The primary of group {{ $labels.group }} of {{ $labels.job }} went back in time
+          description: It is closed to its tenants. `reeve group get {{ $labels.group }}` shows what was found, and your choices.
+          runbook_url: docs/runbooks/ServerReverted.md
+
       # --- Groups with standbys
       - alert: GroupWithoutPrimary
         expr: max by (job, group) (reeve_group_has_primary) == 0

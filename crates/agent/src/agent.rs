@@ -36,7 +36,7 @@ use crate::identity::hostnames::CertificateHostnames;
 use crate::isolation_loop::{self, HostedTenants};
 use crate::link::Link;
 use crate::records::{RecordStore, RecordWriter};
-use crate::repair::lost_logins;
+use crate::repair::{after_revert, lost_logins};
 use crate::steps::backup::{Services, TransferSettings};
 use crate::{audit_log, cdc, http, logins, panics, stores, usage};
 
@@ -152,6 +152,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     };
 
     let pitr = hosting.own().map(|host| Pitr::start(host.clone(), api.clone()));
+    let own = replicator.as_ref().zip(pitr.clone());
+    let resumed = own.map(|(replicator, pitr)| replicator.watch_position(api.clone(), pitr));
     stores::start(config.name.clone(), &hosting, api.clone(), pitr.clone());
     let executor = StepExecutor::new(
         hosting.clone(),
@@ -239,6 +241,10 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
     tasks.spawn("certificate renewal", files.keep_fresh(api, credentials, hosting.clone(), names));
     if let Some(host) = hosting.own() {
         tasks.spawn("log pruning", prune_logs(host.clone()));
+    }
+    if let Some((host, resumed)) = hosting.own().zip(resumed) {
+        let repair = after_revert::run(executor.clone(), host.clone(), resumed, config.data_dir.clone());
+        tasks.spawn("logins after a resume", repair);
     }
     if hosting.external().is_some() {
         let repairs_changed = isolation.plan().repair.contains(&Rule::Password);

@@ -36,6 +36,7 @@ mod step_input;
 mod tenant;
 pub mod usage;
 pub mod wal_archive;
+pub mod wal_position;
 
 pub use access::{principal, role, role_from_wire};
 pub use agent::{facts, facts_from_wire, key, order, progress_from_wire, report, spec};

@@ -32,6 +32,27 @@ tests:
         alertname: StandbyDown
         exp_alerts: []
 
+  # A primary that went back in time raises an alert at once.
+  - interval: 1m
+    input_series:
+      - series: 'reeve_group_reverted{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '_ _ 1x3'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ServerReverted
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: ServerReverted
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: reeve-registry
+              group: vn-1
+            exp_annotations:
+              summary: The primary of group vn-1 of reeve-registry went back in time
+              description: It is closed to its tenants. `reeve group get vn-1` shows what was found, and your choices.
+              runbook_url: docs/runbooks/ServerReverted.md
+
   # An automatic restart after an update raises nothing. One that waits does.
   - interval: 1m
     input_series:

@@ -61,7 +61,11 @@ pub async fn run(executor: Arc<StepExecutor>, health: HealthChecker, repairs_cha
     }
 }
 
-async fn set_again(executor: &StepExecutor, tenant: &TenantId, how: BrokenLogin) -> Result<bool, Error> {
+pub(super) async fn set_again(
+    executor: &StepExecutor,
+    tenant: &TenantId,
+    how: BrokenLogin,
+) -> Result<bool, Error> {
     let hosting = &executor.hosting;
     // This runs under the tenant's lock, so no rotation can retire the login after its password is fetched and before
     // it is enabled.

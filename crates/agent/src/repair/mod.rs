@@ -4,6 +4,7 @@
 //! it changed anything. On a shared server, a repair changes only Reeve's own roles and databases, and never grants a
 //! privilege.
 
+pub(crate) mod after_revert;
 pub(crate) mod failed;
 mod logins;
 pub mod lost_logins;

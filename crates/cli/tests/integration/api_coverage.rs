@@ -41,6 +41,7 @@ const OF_PROGRAMS: &[(&str, &str)] = &[
     ("SyncStores", "the agent"),
     ("SyncStreams", "the agent"),
     ("SyncWalArchive", "the agent"),
+    ("SyncWalPosition", "the agent"),
     ("GetWalRepository", "the agent"),
 ];
 

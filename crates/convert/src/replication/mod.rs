@@ -14,6 +14,7 @@ use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{
     Durability, Lsn, Phase, Position, Replication, Report, Role, StandbyStatus, lease,
 };
+use reeve_domain::group::reverted::Requested;
 use reeve_domain::group::{Group, admission};
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Revision, State};
@@ -23,6 +24,7 @@ use crate::text::plain;
 use crate::{BadField, endpoint, time};
 use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
+use reeve_proto::v1::manage_replication_request::resume_reverted::Choice as WireChoice;
 
 /// This exceeds the number of members that a group can have, because a primary may still list standbys that were just
 /// removed.
@@ -230,6 +232,8 @@ pub enum RequestedAction {
     Other(Action),
     /// Changes to the group's policy. They work even if the group has no standby and no member has reported.
     Policy(Vec<Edit>),
+    /// How to resume a primary that went back in time.
+    ResumeReverted(Requested),
 }
 
 /// Reads the action that an operator requests.
@@ -255,6 +259,13 @@ pub fn action_from_wire(wire: Option<&WireAction>) -> Result<RequestedAction, Ba
             return policy::slow_statement_edits(wire).map(RequestedAction::Policy);
         }
         WireAction::Resume(_) => Action::Resume,
+        WireAction::ResumeReverted(wire) => {
+            return match wire.choice() {
+                WireChoice::Replay => Ok(RequestedAction::ResumeReverted(Requested::Replay)),
+                WireChoice::FromHere => Ok(RequestedAction::ResumeReverted(Requested::FromHere)),
+                WireChoice::Unspecified => Err(BadField::new("resume_reverted.choice", "is required")),
+            };
+        }
         WireAction::SetLease(wire) => {
             let ms = time::length(wire).and_then(|length| u64::try_from(length.as_millis()).ok());
             match ms.filter(|ms| lease::CHOICES_MS.contains(ms)) {

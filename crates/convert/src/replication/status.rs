@@ -70,6 +70,7 @@ pub fn status(
         lease_ms: replication.lease.wanted_ms,
         lease_in_force_ms: replication.lease.in_force_ms,
         external: false,
+        reverted: false,
     }
 }
 

@@ -16,6 +16,7 @@ mod placement;
 pub mod policy;
 pub mod primary_opening;
 pub mod replication;
+pub mod reverted;
 pub mod silence;
 pub mod updates;
 pub mod usage;

@@ -287,7 +287,9 @@ fn obstacle(state: &State, group: &Group, class: Class) -> Option<PlacementObsta
         _ if group.fenced => Some(PlacementObstacle::Fenced),
         _ if whole_server::is_reserved(state, &group.name) => Some(PlacementObstacle::Reserved),
         _ if state.cordoned.contains(&group.name) => Some(PlacementObstacle::Cordoned),
-        _ if !state.has_primary(&group.name) => Some(PlacementObstacle::NoPrimary),
+        _ if !state.has_primary(&group.name) || state.is_reverted(&group.name) => {
+            Some(PlacementObstacle::NoPrimary)
+        }
         _ if state.is_silent(&group.primary) => Some(PlacementObstacle::Silent),
         _ if status != Some(MemberStatus::Ready) => {
             Some(PlacementObstacle::NotReady(status.unwrap_or(MemberStatus::Joining)))

@@ -91,12 +91,20 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
     if change.resource == crate::group::silence::RESOURCE {
         return digest::of(&(&change.resource, &state.silent));
     }
+    if let Some(group) = change.resource.strip_prefix(crate::group::reverted::RESOURCE_PREFIX) {
+        let record = Name::parse(group).ok().and_then(|name| state.wal_positions.get(&name));
+        return digest::of(&(&change.resource, record));
+    }
     let hash = of_rows(state, change);
     let group = change.group.as_ref();
     let hash = match group.and_then(|name| state.external_groups.get(name)) {
         // Leave out the CA because it is large. A new CA still changes the result, because `external` includes each
         // CA's hash.
         Some(external) => digest::of(&(ByteArray::new(hash), external.without_ca())),
+        None => hash,
+    };
+    let hash = match group.and_then(|name| state.wal_positions.get(name)) {
+        Some(record) => digest::of(&(ByteArray::new(hash), record)),
         None => hash,
     };
     let is_cordoned = group.is_some_and(|name| state.cordoned.contains(name));

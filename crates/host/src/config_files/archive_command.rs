@@ -10,6 +10,8 @@ use crate::installation::Installation;
 /// The files that switch archiving on: PostgreSQL archives its WAL while either file exists. There are two files, so
 /// that no WAL is discarded if one file is lost. Each file holds the repository's name.
 pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
+/// While this file exists, the archive command fails, so PostgreSQL keeps its finished WAL segments.
+pub(crate) const HOLD_FILE: &str = "held";
 /// The file that holds the repository's path, on one line. It is empty if the repository is a bucket.
 pub(crate) const REPOSITORY_FILE: &str = "repository";
 /// The path that pgBackRest is given if the repository is a folder. The archive command first runs `cd` into the real
@@ -30,9 +32,11 @@ pub(crate) fn archive_settings(installation: &Installation) -> [(&'static str, S
     let enter = format!("read -r to <{file} && cd \"$to\" && export PGBACKREST_REPO1_PATH={WORKING_FOLDER}");
     let push =
         format!("wal=$PWD/%p; test ! -s {file} || {{ {enter}; }} && {pgbackrest} archive-push \"$wal\"");
+    let hold = shell_quote(&folder.join(HOLD_FILE));
+    let unless_off = format!("test ! -e {switch} && test ! -e {copy} || {{ {push}; }}");
     [
         ("archive_mode", "on".to_owned()),
-        ("archive_command", format!("test ! -e {switch} && test ! -e {copy} || {{ {push}; }}")),
+        ("archive_command", format!("test ! -e {hold} && {{ {unless_off}; }}")),
     ]
 }
 

@@ -61,20 +61,25 @@ impl Host {
     /// it if it is already running. Waits until the instance accepts connections.
     pub async fn start(settings: HostSettings, tasks: Tasks) -> Result<Host, Error> {
         let host = Host::open_dir(settings, false, tasks).await?;
-        if !host.installation.has_data() {
-            host.installation.check_nothing_is_missing(host.hba.file_with_tenants())?;
-            host.supervisor.initdb().await?;
+        host.start_alone().await?;
+        Ok(host)
+    }
+
+    /// The part of [`Host::start`] that follows [`Host::open_dir`].
+    pub(crate) async fn start_alone(&self) -> Result<(), Error> {
+        if !self.installation.has_data() {
+            self.installation.check_nothing_is_missing(self.hba.file_with_tenants())?;
+            self.supervisor.initdb().await?;
         }
-        host.config_files.configure()?;
+        self.config_files.configure()?;
         // A running server may have loaded HBA rules that refuse the agent, so reload. The signal fails if the server
         // is down, but the server then reads the files when it starts.
-        let _ = host.postmaster.signal_reload();
-        host.supervisor.ensure_running().await?;
-        host.server.end_former_sessions().await?;
-        host.make_control_roles().await?;
-        host.hba.renew().await?;
-        host.desired_logins.adopt(&host.server, &host.hba).await?;
-        Ok(host)
+        let _ = self.postmaster.signal_reload();
+        self.supervisor.ensure_running().await?;
+        self.server.end_former_sessions().await?;
+        self.make_control_roles().await?;
+        self.hba.renew().await?;
+        self.desired_logins.adopt(&self.server, &self.hba).await
     }
 
     /// Checks the data directory and PostgreSQL's programs, without starting PostgreSQL.

@@ -185,6 +185,24 @@ impl HbaRules {
         self.flush(&mut writer)
     }
 
+    /// Changes to `Mode::Closed` before the agent writes the instance's files for the first time.
+    pub(crate) fn close_before_start(&self) {
+        // Save the blocked tenants. Without that file, the next agent would read them from the closed pg_hba.conf.
+        let access = self.access.lock().clone();
+        if let Err(error) = access.write(&self.folder) {
+            warn!(%error, "the HBA rules could not be saved");
+        }
+        self.mode.send_replace(Mode::Closed);
+    }
+
+    /// Copies the registry's allowlists until the instance next becomes the primary, as a standby does.
+    pub(crate) fn distrust_own_allowlists(&self) -> Result<(), Error> {
+        let mut writer = disk::lock(&self.writer);
+        self.set_following(&mut writer, true);
+        self.follow_registry(&mut writer);
+        self.flush(&mut writer)
+    }
+
     fn follow_registry(&self, writer: &mut Writer) {
         let mode = self.mode();
         let signal = self.installation.settings.data_dir.join("standby.signal");

@@ -57,6 +57,13 @@ impl PgBackRest {
         Ok(self.info(&[]).await?.backup.iter().filter_map(base_of).collect())
     }
 
+    /// The last segment of the repository's newest timeline.
+    pub(super) async fn newest_segment(&self) -> Result<Option<Segment>, Error> {
+        // Check first, because a store that is not mounted would look like an empty repository.
+        self.check().await?;
+        Ok(self.files().await?.0.pop_last())
+    }
+
     /// The databases in a base backup.
     pub(super) async fn databases(&self, base: &Base) -> Result<Vec<String>, Error> {
         let backups = self.info(&["--set", &base.label]).await?.backup;

@@ -17,6 +17,7 @@ mod listing;
 mod pgbackrest;
 mod recover;
 mod replace;
+pub(crate) mod reverted;
 mod scratch;
 mod server;
 mod store_check;

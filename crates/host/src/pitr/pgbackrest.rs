@@ -71,6 +71,13 @@ impl PgBackRest {
         Ok(pgbackrest)
     }
 
+    /// The repository that PostgreSQL archives to, for reading. It uses the configuration on disk, and so needs no
+    /// registry.
+    pub(super) fn from_disk(host: &Host) -> PgBackRest {
+        let folder = crate::config_files::archive_command::folder(host.installation());
+        PgBackRest { host: host.clone(), folder, path: None, files: Vec::new() }
+    }
+
     /// Whether the configuration on disk is as it was written.
     pub(super) fn is_intact(&self) -> bool {
         let mut files = self.files.iter();

@@ -41,6 +41,12 @@ pub(super) fn is_on(host: &Host) -> bool {
     switches(host).iter().any(|path| path.exists())
 }
 
+/// Whether PostgreSQL archives to a repository of the server with this system identifier.
+pub(super) fn is_on_for(host: &Host, system_identifier: u64) -> bool {
+    let part = format!(".{system_identifier}.");
+    switches(host).iter().any(|path| fs::read_to_string(path).is_ok_and(|name| name.contains(&part)))
+}
+
 /// Turns archiving off. PostgreSQL then discards finished WAL segments as if it had archived them.
 pub(crate) fn stop_archiving(host: &Host) {
     for path in switches(host) {

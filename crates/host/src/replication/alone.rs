@@ -16,7 +16,8 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 impl Member {
     pub(super) async fn run_standalone(&self) -> Infallible {
-        self.status.send_modify(|status| status.is_open = true);
+        let is_open = !self.is_reverted();
+        self.status.send_modify(|status| status.is_open = is_open);
         self.edit_report(|report| report.standbys.clear());
         self.host.streams().safe_lsn.send_replace(u64::MAX);
         let mut has_slots = self.store.get().has_had_standbys;

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use super::Status;
 use super::lease::Lease;
+use super::reverted::PositionFile;
 use super::saved::{Stage, Store};
 use super::standby::history::LEFT_HISTORY;
 use super::standby::upstream::Upstream;
@@ -43,6 +44,7 @@ pub(super) struct Member {
     pub admission: Admission,
     pub store: Store,
     pub lease: Lease,
+    pub positions: PositionFile,
     /// The registry's latest answer, which may not be saved yet.
     pub answers: watch::Sender<Option<Answer>>,
     pub status: watch::Sender<Status>,

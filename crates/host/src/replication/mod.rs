@@ -14,6 +14,7 @@ mod lease;
 mod member;
 mod overrides;
 mod primary;
+mod reverted;
 mod saved;
 mod slots;
 mod standby;
@@ -40,6 +41,7 @@ use tokio::time::timeout;
 
 use self::lease::Lease;
 use self::member::Member;
+use self::reverted::PositionFile;
 use self::saved::{Data, Stage, Store};
 use self::topology::Phase;
 use crate::admission::Admission;
@@ -48,6 +50,7 @@ use crate::handle::Host;
 use crate::installation::settings::HostSettings;
 use crate::members::MemberSettings;
 use crate::mode::Mode;
+use crate::pitr::Pitr;
 use crate::tasks::Tasks;
 
 /// The timeout for ending the sessions that an earlier agent process left in PostgreSQL. If the server is frozen, the
@@ -147,11 +150,12 @@ impl Replicator {
             lease.guard().await?;
             lease.release()?;
         }
-        let host = match is_alone {
-            true => Host::start(settings, tasks.clone()).await,
-            false => Host::open_dir(settings, true, tasks.clone()).await,
-        };
-        let host = host.context("PostgreSQL did not start")?;
+        let positions = PositionFile::open(&config.agent_dir)?;
+        let host =
+            Host::open_dir(settings, !is_alone, tasks.clone()).await.context("PostgreSQL did not start")?;
+        if is_alone {
+            reverted::start_alone(&host, &positions).await.context("PostgreSQL did not start")?;
+        }
         // A new standby starts with the settings for streams, so that it needs no restart later.
         if saved.topology.has_streams && !host.installation().has_data() {
             host.config_files().set_has_streams(true).await?;
@@ -163,6 +167,7 @@ impl Replicator {
             host,
             store,
             lease,
+            positions,
             answers: watch::Sender::default(),
             status,
             report_changed: Notify::new(),
@@ -170,7 +175,10 @@ impl Replicator {
             memory: Default::default(),
         });
         match is_alone {
-            true => member.set_role(MemberRole::Primary),
+            true => {
+                member.check_before_opening(api).await.context("PostgreSQL cannot be opened to tenants")?;
+                member.set_role(MemberRole::Primary);
+            }
             false => member.take_over().await?,
         }
         member.edit_report(|report| report.epoch = saved.topology.epoch);
@@ -195,6 +203,17 @@ impl Replicator {
 
     pub fn host(&self) -> Host {
         self.member.host.clone()
+    }
+
+    /// Starts the task that notices if this primary goes back in time. The receiver has the last epoch in which an
+    /// operator resumed the server after that, or 0.
+    pub fn watch_position(&self, api: Api, pitr: Pitr) -> watch::Receiver<u64> {
+        let (resumed, receiver) = watch::channel(0);
+        self.member
+            .host
+            .tasks()
+            .spawn("WAL position", self.member.clone().watch_position(api, pitr, resumed));
+        receiver
     }
 
     pub fn status(&self) -> watch::Receiver<Status> {

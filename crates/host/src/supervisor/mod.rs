@@ -1,6 +1,7 @@
 //! Creates the instance, keeps its postmaster running, and stops it.
 
 mod in_place;
+mod new_timeline;
 pub(crate) mod standby;
 
 use std::sync::Arc;

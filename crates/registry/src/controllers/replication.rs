@@ -9,6 +9,7 @@ use reeve_domain::group::external::handover;
 use reeve_domain::group::replication::{
     Advance, Decision, LEASE_EXPIRED_MS, Transition, members_to_await, plan,
 };
+use reeve_domain::group::reverted;
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::values::Name;
 use tokio::sync::OwnedMutexGuard;
@@ -70,6 +71,15 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
         let Some(order) = next_transition(&context, &group) else {
             return;
         };
+        if let Some(found) = reverted_candidate(&context, &order) {
+            warn!(%group, "the former primary went back in time, so it is not promoted");
+            if let Err(error) =
+                policy::propose(&context, permit, Command::Reverted(found), COMMIT_TIMEOUT).await
+            {
+                warn!(%error, %group, "the finding was not committed");
+            }
+            return;
+        }
         let (action, detail) = order.transition.summary();
         let is_promotion = matches!(order.transition, Transition::Open { .. });
         let command = Command::AdvanceReplication(order);
@@ -86,6 +96,14 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
             Err(error) => return warn!(%error, %group, action, "the transition was not committed"),
         }
     }
+}
+
+/// The finding to commit instead of `order`, if `order` would promote a former primary that went back in time.
+fn reverted_candidate(context: &NodeContext, order: &Advance) -> Option<reverted::Order> {
+    let state = &context.consensus.published().state;
+    let group = state.groups.get(&order.group).filter(|group| group.modified == order.planned_at)?;
+    let (mark, view) = (context.replication.mark(&group.name), context.replication.view(group)?);
+    reverted::found_in_election(state, group, mark.as_ref(), &view.seen, &order.transition)
 }
 
 fn count_promotion(context: &NodeContext, group: &Name) {
@@ -122,6 +140,7 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         false => Decision::Commit(Transition::AwaitMembers(forgotten)),
     };
     let transition = match decision {
+        Decision::Commit(transition) if reverted::blocks(state, group, &transition) => return None,
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
             Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate { target: target.clone() },

@@ -1,4 +1,5 @@
 //! Each member's last replication report. It is held in the leader's memory only, and for one term only.
+//! The leader also remembers the newest WAL position of each group's primary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use reeve_domain::group::admission::VersionCache;
 use reeve_domain::group::external::handover::ReportedRole;
 use reeve_domain::group::integrity::guard::standby_fault;
 use reeve_domain::group::replication::{LEASE_EXPIRED_MS, Observation, Report, Role};
+use reeve_domain::group::reverted::{self, Mark, Review};
 use reeve_domain::group::updates::{self, Step};
 use reeve_domain::group::{Group, config};
 use reeve_domain::values::Name;
@@ -27,6 +29,8 @@ pub struct ReplicationTracker {
     consensus: Consensus,
     reports: Shared<Option<TermReports>>,
     admissions: Shared<VersionCache>,
+    /// The newest WAL position of each group's primary. A position stays true in later terms.
+    marks: Shared<BTreeMap<Name, Mark>>,
     /// One lock for each group, held while its transitions are committed.
     planners: Shared<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -62,6 +66,7 @@ impl ReplicationTracker {
             consensus,
             reports: Shared::default(),
             admissions: Shared::default(),
+            marks: Shared::default(),
             planners: Shared::default(),
         }
     }
@@ -79,6 +84,19 @@ impl ReplicationTracker {
             term: memory.term,
             renews_lease: memory.note(member, report, details, renews_lease) && renews_lease,
         })
+    }
+
+    /// Reviews the WAL position that a group's primary reports, and remembers it.
+    pub fn review_position(&self, state: &State, group: &Group, report: &reverted::Report) -> Review {
+        let mut marks = self.marks.lock();
+        let review = reverted::review(state, group, marks.remove(&group.name), report);
+        marks.extend(review.remembered.clone().map(|mark| (group.name.clone(), mark)));
+        review
+    }
+
+    /// The newest WAL position of the group's primary that this node has received.
+    pub(super) fn mark(&self, group: &Name) -> Option<Mark> {
+        self.marks.lock().get(group).cloned()
     }
 
     /// The current term, or `None` if this node is not the leader.

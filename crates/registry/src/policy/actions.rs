@@ -367,6 +367,7 @@ fn row(rpc: Rpc) -> Row {
         | Rpc::AgentSyncStreams
         | Rpc::AgentSyncMove
         | Rpc::AgentSyncWalArchive
+        | Rpc::AgentSyncWalPosition
         | Rpc::AgentGetWalRepository
         | Rpc::IntegritySyncIntegrity
         | Rpc::UsageSyncUsage => plain(ServeAsAgent),

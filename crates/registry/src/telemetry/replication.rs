@@ -26,6 +26,7 @@ pub struct ReplicationMetrics {
     pub(super) lag_bytes: GaugeTable<2>,
     pub(super) slot_lost: GaugeTable<2>,
     pub(super) restart_pending: GaugeTable<1>,
+    pub(super) reverted: GaugeTable<1>,
     failovers: Family<SingleLabel, Counter>,
 }
 
@@ -67,6 +68,11 @@ impl ReplicationMetrics {
                 to,
                 "group_restart_pending",
                 "Members whose PostgreSQL has not restarted since it was updated; absent if no member needs a restart",
+            ),
+            reverted: add(
+                to,
+                "group_reverted",
+                "1 while a group's primary is closed because it went back in time; absent otherwise",
             ),
             failovers: each(
                 to,
@@ -135,5 +141,8 @@ impl ReplicationMetrics {
             (count > 0).then(|| ([("group", group.name.to_string())], count as i64))
         });
         self.restart_pending.show(outdated.collect::<BTreeMap<_, _>>());
+        let reverted = state.groups.keys().filter(|name| state.is_reverted(name));
+        let reverted = reverted.map(|name| ([("group", name.to_string())], 1_i64));
+        self.reverted.show(reverted.collect::<BTreeMap<_, _>>());
     }
 }

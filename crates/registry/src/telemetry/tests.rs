@@ -172,6 +172,7 @@ fn page() -> String {
         &replication.has_primary,
         &replication.can_fail_over,
         &replication.restart_pending,
+        &replication.reverted,
         &replication.collations_differ,
     ] {
         gauge.show(one("group", "vn-1"));

@@ -237,6 +237,7 @@ pub(super) const INTERNAL: &[Rpc] = &[
     AgentSyncStreams,
     AgentSyncMove,
     AgentSyncWalArchive,
+    AgentSyncWalPosition,
     AgentGetWalRepository,
     KeySyncStoreKeys,
     KeyRewrapBackupKeys,

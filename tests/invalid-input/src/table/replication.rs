@@ -52,6 +52,13 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             ],
         },
         RpcSpec {
+            call: "AgentService/SyncWalPosition",
+            who: Caller::Agent,
+            base: json!({}),
+            ends: BaselineOutcome::Done,
+            fields: vec![("position.*", ANY), ("behind.*", ANY), ("behind_archive", ANY), ("persist", ANY)],
+        },
+        RpcSpec {
             call: "AgentService/GetAdmission",
             who: Caller::Agent,
             base: json!({"replaced_databases": ["t_000000000001_old_0123456789abcdef"]}),
@@ -97,6 +104,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("remove_member", NEVER),
                 ("reinit", NEVER),
                 ("dismiss_wal", NEVER),
+                ("resume_reverted", ANY),
+                ("resume_reverted.choice", ANY),
+                ("resume_reverted.confirm", ANY),
                 ("accept_data_loss", ANY),
                 ("set_member", ANY),
                 ("set_member.member", NEVER),

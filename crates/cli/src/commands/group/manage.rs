@@ -5,6 +5,7 @@ use reeve_domain::machine::frozen_text::{HAS_NO_STANDBY, IS_DAMAGED};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use reeve_client::v1::manage_replication_request::resume_reverted::Choice;
 use reeve_client::v1::manage_replication_request::{self as request, Action};
 use reeve_client::v1::{self, ErrorReason, MemberRole, ReplicationPhase, ReplicationStatus};
 
@@ -34,12 +35,28 @@ pub struct Pause {
     trial: DryRunArgs,
 }
 
-/// Turn automatic failover on again
+/// Turn automatic failover on again, or open a primary that went back in time
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  reeve group resume vn-1")]
+#[command(
+    after_help = "Examples:\n  reeve group resume vn-1\n  reeve group resume vn-1 --replay\n  reeve group resume vn-1 --from-here --confirm vn-1\n\nA primary is closed if it has less WAL than it had before, as after a revert to a snapshot. --replay and --from-here open it again. With either flag, the group begins a new WAL archive, and the earlier times stay restorable."
+)]
 pub struct Resume {
     /// The group's name
     group: String,
+    /// Restore a primary that went back in time to the end of its WAL archive
+    ///
+    /// The host needs space for a second copy of the data, and keeps the former data directory.
+    #[arg(long, group = "choice")]
+    replay: bool,
+    /// Open a primary that went back in time as it is, and give up the later commits
+    #[arg(long, group = "choice")]
+    from_here: bool,
+    /// The group's name, to confirm --replay or --from-here; prompted for on a terminal
+    #[arg(long, value_name = "GROUP", requires = "choice")]
+    confirm: Option<String>,
+    /// Return without waiting for the primary to open
+    #[arg(long, requires = "choice")]
+    no_wait: bool,
     /// Continue even if this may discard acknowledged commits
     ///
     /// That risk exists only while the group has no working primary.
@@ -235,6 +252,9 @@ pub(super) async fn pause(args: Pause, session: &Session) -> Result<(), Failure>
 }
 
 pub(super) async fn resume(args: Resume, session: &Session) -> Result<(), Failure> {
+    if args.replay || args.from_here {
+        return resume_reverted(args, session).await;
+    }
     let group = &args.group;
     let change = Change {
         group,
@@ -246,6 +266,30 @@ pub(super) async fn resume(args: Resume, session: &Session) -> Result<(), Failur
     };
     let would = format!("automatic failover of {group} would be resumed");
     change.print(session, would, &change.send(session).await?).await
+}
+
+async fn resume_reverted(args: Resume, session: &Session) -> Result<(), Failure> {
+    let group = &args.group;
+    let (choice, what) = match args.replay {
+        true => (Choice::Replay, "be restored to the end of its WAL archive, without any later commits"),
+        false => (Choice::FromHere, "open as it is, without the commits that it has lost"),
+    };
+    let would = format!("the primary of {group} would {what}");
+    let stake =
+        Confirmation { expected: group, stays: format!("{group} was not resumed"), warning: would.clone() };
+    confirm(args.confirm.clone(), &stake, args.trial)?;
+    let change = Change {
+        group,
+        action: Action::ResumeReverted(request::ResumeReverted {
+            choice: choice.into(),
+            confirm: group.clone(),
+        }),
+        reason: &args.reason,
+        trial: args.trial,
+        accept_data_loss: false,
+        unchanged: stake.stays,
+    };
+    change.run(session, would, args.no_wait, opening_pending).await
 }
 
 pub(super) async fn durability(args: Durability, session: &Session) -> Result<(), Failure> {
@@ -320,6 +364,15 @@ fn quorum_pending(status: &ReplicationStatus) -> Option<String> {
     let is_wanted = quorum.synchronous == (status.durability() != v1::Durability::Async);
     let is_done = status.quorum_confirmed && (is_wanted || quorum.standbys.is_empty());
     (!is_done && !status.external).then(|| "the primary to apply the change".to_owned())
+}
+
+fn opening_pending(status: &ReplicationStatus) -> Option<String> {
+    let primary = status.members.iter().find(|member| member.role() == MemberRole::Primary);
+    match primary.map_or("", |primary| primary.error.as_str()) {
+        _ if !status.reverted && status.phase() == ReplicationPhase::Steady => None,
+        "" => Some("the primary to open".to_owned()),
+        error => Some(format!("the primary to open ({error})")),
+    }
 }
 
 fn clone_pending(status: &ReplicationStatus, name: &str) -> Option<String> {

@@ -16,6 +16,7 @@ mod reach;
 mod registry;
 mod relocate;
 mod restore;
+mod reverted;
 mod s3;
 mod schedule;
 mod standby;

@@ -2,7 +2,7 @@
 //!
 //! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store, or
 //! when the WAL key is replaced. It also begins a new archive after a forced failover, because the new primary may
-//! reuse a timeline number.
+//! reuse a timeline number. The same applies after a primary went back in time.
 
 pub mod deleted_tenants;
 
@@ -35,7 +35,8 @@ pub struct ArchiveRef {
     pub group: Name,
     /// PostgreSQL's system identifier.
     pub system_identifier: u64,
-    /// The epoch of the last forced failover before the archive began; 0 if there was none.
+    /// The epoch of the last forced failover before the archive began, or the epoch in which an operator last resumed a
+    /// primary that went back in time. 0 if neither happened.
     pub epoch: Epoch,
     /// The number of the WAL key that the archive's passphrase is derived from; 0 for the cluster's first key.
     #[serde(default, skip_serializing_if = "is_first_key")]
@@ -165,11 +166,12 @@ impl Archive {
         self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
     }
 
-    /// Whether the group still writes this archive, the group is unfenced, and its primary is sending heartbeats.
+    /// Whether the group still writes this archive, the group is open, and its primary is sending heartbeats.
     fn is_reported_on(&self, state: &State) -> bool {
         let group = state.groups.get(&self.at.group);
         group.is_some_and(|group| {
-            !group.fenced && !state.is_silent(&group.primary) && is_written(state, group, &self.at)
+            let is_closed = group.fenced || state.is_reverted(&group.name);
+            !is_closed && !state.is_silent(&group.primary) && is_written(state, group, &self.at)
         })
     }
 }
@@ -190,13 +192,14 @@ pub fn wanted(state: &State, group: &Group, system_identifier: u64) -> Option<Ar
     let forced = history.filter(|p| p.cause == Cause::Forced).map(|p| p.epoch);
     // Old promotions drop out of the history, so also use the epochs of the known archives.
     let known = of(state, &group.name).iter().map(|archive| archive.at.epoch);
+    let resumed = crate::group::reverted::resumed(state, &group.name).map(|resumed| resumed.epoch);
     let store = archiving_store(state, group)?;
     Some(ArchiveRef {
         store: store.name.clone(),
         wal_key: state.keys.wal_key_of(store),
         group: group.name.clone(),
         system_identifier,
-        epoch: forced.chain(known).max().unwrap_or(Epoch(0)),
+        epoch: forced.chain(known).chain(resumed).max().unwrap_or(Epoch(0)),
     })
 }
 

@@ -40,6 +40,7 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     let before = (state.is_steady(&name), state.group(&name)?.epoch);
     let requester = restart_requester(state, &order);
     let is_promotion = matches!(order.transition, Transition::Open { .. });
+    let has_new_primary = is_promotion || matches!(order.transition, Transition::Adopt { .. });
     let is_planned = is_promotion && follows_clean_shutdown(state, &name);
     let change = replication::advance(state, at, order)?;
     if let Some(requester) = requester {
@@ -47,6 +48,9 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     }
     if is_planned {
         record_as_switchover(state, &name);
+    }
+    if has_new_primary {
+        crate::group::reverted::end(state, &name);
     }
     if is_promotion {
         crate::group::primary_opening::await_group(state, &name);

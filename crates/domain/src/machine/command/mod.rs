@@ -127,6 +127,7 @@ pub enum Command {
     Identity(crate::access::identity::Command),
     Login(crate::access::database_login::Order),
     Maintenance(crate::tenant::maintenance::Order),
+    Reverted(crate::group::reverted::Order),
     /// A stand-in for a later release's command. It exists only for upgrade tests.
     #[cfg(feature = "mutants")]
     Rehearse(Region),
@@ -232,6 +233,7 @@ impl Command {
             Command::Keys(order) => order.apply(state, at).map(plain),
             Command::Login(order) => order.apply(state, at, actor),
             Command::Maintenance(order) => order.apply(state, at, actor),
+            Command::Reverted(order) => order.apply(state, at).map(plain),
             Command::Policy(order) => order.apply(state, at, actor).map(plain),
             Command::ReportStep(report) => operation::report(state, at, report).map(plain),
             Command::TimeoutStep(order) => operation::timeout(state, at, order).map(plain),
@@ -311,6 +313,7 @@ impl Command {
             Command::ManageReplication(order) => order.describe(),
             Command::Migration(order) => order.describe(),
             Command::Policy(order) => order.describe(),
+            Command::Reverted(order) => order.describe(),
             Command::Usage(order) => order.describe(),
             Command::Webhook(order) => order.describe(),
             Command::Witness(witness) => witness.describe(),

@@ -166,6 +166,9 @@ pub struct State {
     /// that PostgreSQL admits them. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub openings: OrdMap<Name, crate::group::primary_opening::Opening>,
+    /// The WAL position of each group's primary, and whether that primary went back in time. Left out while empty.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub wal_positions: OrdMap<Name, crate::group::reverted::Record>,
     /// Access policies and approvals. Left out while unused.
     #[serde(default, skip_serializing_if = "Policies::is_unused")]
     pub policies: Policies,
@@ -374,7 +377,9 @@ impl State {
     /// use the server. While a group is not steady, the steps of operations on it wait, and failed steps do not count.
     pub fn is_steady(&self, group: &Name) -> bool {
         let replication = self.replication.get(group);
-        replication.is_none_or(|r| r.phase == Phase::Steady) && !self.is_server_unusable(group)
+        replication.is_none_or(|r| r.phase == Phase::Steady)
+            && !self.is_server_unusable(group)
+            && !self.is_reverted(group)
     }
 
     /// Whether this agent is its group's primary now. Only the primary's reports of steps and checks count.

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
+use crate::cluster::version::{OLDEST, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 use crate::tenant::isolation::Severity;
 
 /// The kind of problem that an alert reports.
@@ -112,12 +112,15 @@ pub enum Kind {
     MoveStalled,
     /// A person has opened psql as superuser on a member.
     EmergencyAccess,
+    /// A primary has less WAL than it had before, and is closed to tenants.
+    ServerReverted,
 }
 
 impl Kind {
     /// Every kind, the most severe first.
-    pub const ALL: [Kind; 51] = [
+    pub const ALL: [Kind; 52] = [
         Kind::GroupWithoutPrimary,
+        Kind::ServerReverted,
         Kind::AgentSilent,
         Kind::PostgresDown,
         Kind::ExternalServerUnusable,
@@ -214,6 +217,7 @@ impl Kind {
             Kind::AuditCheckpointOverdue => "AuditCheckpointOverdue",
             Kind::SchemaDrift => "SchemaDrift",
             Kind::GroupWithoutPrimary => "GroupWithoutPrimary",
+            Kind::ServerReverted => "ServerReverted",
             Kind::NoSafeStandby => "NoSafeStandby",
             Kind::StandbyDown => "StandbyDown",
             Kind::RestartPending => "RestartPending",
@@ -281,6 +285,7 @@ impl Kind {
             | Kind::MoveStalled
             | Kind::EmergencyAccess
             | Kind::KeyProviderFailing => RELEASE_0_3,
+            Kind::ServerReverted => RELEASE_0_4,
         }
     }
 
@@ -289,6 +294,7 @@ impl Kind {
         match self {
             Kind::AgentSilent
             | Kind::GroupWithoutPrimary
+            | Kind::ServerReverted
             | Kind::PostgresDown
             | Kind::TenantsNotReady
             | Kind::DataDamaged
@@ -399,6 +405,7 @@ impl Kind {
             Kind::MoveStalled => "online moves do not catch up, or cannot switch",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
+            Kind::ServerReverted => "a primary went back in time: it is closed to its tenants",
             Kind::NoSafeStandby => "a group cannot fail over automatically if it loses its primary",
             Kind::StandbyDown => "a standby's agent or PostgreSQL does not answer",
             Kind::RestartPending => "PostgreSQL was updated, and needs a restart",

@@ -109,6 +109,7 @@ impl Alert {
             | Kind::OperationStuck
             | Kind::CredentialOverdue
             | Kind::GroupWithoutPrimary
+            | Kind::ServerReverted
             | Kind::NoSafeStandby
             | Kind::BackupOverdue
             | Kind::RestoreDrillFailed
@@ -245,6 +246,7 @@ impl Alert {
             Kind::SpareAgentDown => (format!("spare {place} could not take over"), after_group),
             Kind::ExternalServerUnusable => (format!("the external server of {place} cannot be used"), rest),
             Kind::GroupWithoutPrimary => (format!("{place} has no primary, so its tenants cannot write"), rest),
+            Kind::ServerReverted => (format!("the primary of {place} went back in time and is closed"), rest),
             Kind::NoSafeStandby => (format!("{place} cannot fail over automatically if it loses its primary"), ""),
             Kind::RestartPending => (format!("PostgreSQL of {place} was updated and needs a restart {rest}"), ""),
             Kind::TenantsNotReady => (format!("services cannot connect to {}", tenant?), explain(rest)),

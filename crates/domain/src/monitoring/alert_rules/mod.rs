@@ -101,6 +101,12 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     let mut evaluation = AlertEvaluation::default();
     let mut explained = instances(&mut evaluation, state, seen, now);
     explained.extend(replication(&mut evaluation, state, seen, now));
+    for group in state.groups.values() {
+        if let Some(detail) = crate::group::reverted::explain(state, group) {
+            evaluation.say(Kind::ServerReverted, group.name.as_str(), detail);
+            explained.insert(&group.name);
+        }
+    }
     for (group, detail) in crate::group::updates::alerts(state, now) {
         evaluation.say(Kind::RestartPending, group.as_str(), detail);
     }

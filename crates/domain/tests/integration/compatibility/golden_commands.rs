@@ -131,6 +131,7 @@ fn commands() -> Vec<Command> {
         crate::group::offline::set("vn-1", 60_000, &["ehr"]),
         crate::group::integrity::command("vn-1", &["server"], &["t_000000000001"]),
         crate::group::silence::command(&["vn-1"], &["vn-2"]),
+        crate::group::reverted::found(),
         Command::ReportStep(Report {
             agent: name("vn-1"),
             operation: operation.clone(),

@@ -244,6 +244,7 @@ fn a_state_with_every_field_is_read_as_it_was_written() {
         key_failures: _,
         silent: _,
         damage: _,
+        wal_positions: _,
         maintenance: _,
         policies: _,
         identities: _,

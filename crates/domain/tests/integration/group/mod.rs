@@ -8,6 +8,7 @@ pub mod integrity;
 pub mod offline;
 pub mod placement;
 pub mod replication;
+pub mod reverted;
 pub mod silence;
 pub mod standbys;
 pub mod usage;

@@ -274,6 +274,12 @@ impl Member {
                 never = log_wait("the change streams' slots") => match never {},
             }
             self.persist("open", async || {
+                if self.is_reverted() {
+                    return Err(Error::retry(
+                        "PROMOTE",
+                        "the server stays closed, because it went back in time",
+                    ));
+                }
                 self.apply_lease(&self.topology()).await?;
                 if self.lease.has_run_out() {
                     return Err(Error::retry("LEASE", "the lease has expired"));

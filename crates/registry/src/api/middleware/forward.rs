@@ -32,6 +32,7 @@ use crate::api::services::integrity::IntegrityHandler;
 use crate::api::services::replication;
 use crate::api::services::tenant::TenantHandler;
 use crate::api::services::usage::UsageHandler;
+use crate::api::services::wal_position;
 use crate::api::services::webhook::WebhookHandler;
 use crate::api::status;
 use crate::config::Limits;
@@ -249,6 +250,10 @@ impl ForwardedCallHandler for ForwardedCallExecutor {
             }
             Rpc::AgentSyncReplication => {
                 let answer = replication::sync(ctx, &call, &decode(&forwarded)?).await;
+                answer.map(|answer| answer.encode_to_vec())
+            }
+            Rpc::AgentSyncWalPosition => {
+                let answer = wal_position::sync(ctx, &call, &decode(&forwarded)?).await;
                 answer.map(|answer| answer.encode_to_vec())
             }
             Rpc::AgentSyncAuditLog => {

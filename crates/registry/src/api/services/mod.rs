@@ -36,4 +36,5 @@ pub(super) mod tenant;
 mod tenant_overview;
 mod tenant_search;
 pub(super) mod usage;
+pub(super) mod wal_position;
 pub(super) mod webhook;

@@ -11,6 +11,7 @@ use reeve_domain::group::integrity::guard;
 use reeve_domain::group::policy::SetPolicy;
 use reeve_domain::group::replication::commands::{Action, Manage, switchover_target};
 use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
+use reeve_domain::group::reverted;
 use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
 use reeve_domain::stream::cdc::readiness;
 use reeve_domain::values::Name;
@@ -153,6 +154,9 @@ pub(crate) async fn manage(
     {
         parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
+    if let Some(manage_replication_request::Action::ResumeReverted(resume)) = &wire.action {
+        parse::confirmed(&resume.confirm, name.as_str(), "the group")?;
+    }
     check_version(ctx, call, "ManageReplication").await?;
     if !ctx.node.consensus.is_leader() {
         return ctx.at_leader(call, wire, |_| false).await;
@@ -166,6 +170,12 @@ pub(crate) async fn manage(
         RequestedAction::Policy(edits) => {
             let group = name.clone();
             let intent = Intent::new(Command::SetGroupPolicy(SetPolicy { group, edits, reason })).once(key);
+            let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
+            return Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) });
+        }
+        RequestedAction::ResumeReverted(requested) => {
+            let order = reverted::Order::Resume { group: name.clone(), requested, reason };
+            let intent = Intent::new(Command::Reverted(order)).once(key);
             let answered = ctx.propose_or_dry_run(call, permit, intent, wire.validate_only).await?;
             return Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) });
         }
@@ -253,12 +263,16 @@ fn shown(state: &State, name: &Name, view: &LeaderView) -> Result<v1::Replicatio
     if let Decision::Wait(blocker @ Blocker::Forgotten(_)) = plan(group, &replication, &view.seen, now) {
         status.blocker = blocker.to_string();
     }
+    if let Some(found) = reverted::explain(state, group) {
+        status.reverted = true;
+        status.blocker = format!("{} went back in time and is closed: {found}", group.primary);
+    }
     super::opening::show(state, group, &mut status);
     Ok(status)
 }
 
 /// Reads the State linearizably, and checks against that State that the caller is still authorized.
-async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
+pub(super) async fn read(ctx: &HandlerContext, call: &AdmittedCall) -> Result<StateView, Status> {
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     policy::authorize_role(&state, &call.caller, call.action())?;
     Ok(state)
@@ -278,12 +292,12 @@ async fn check_version(ctx: &HandlerContext, call: &AdmittedCall, command: &str)
     }))
 }
 
-fn calling_agent(call: &AdmittedCall) -> Result<Name, Status> {
+pub(super) fn calling_agent(call: &AdmittedCall) -> Result<Name, Status> {
     let denied = || error::status(Reason::PermissionDenied, "only an agent makes this call", &[]);
     call.caller.agent().ok_or_else(denied)
 }
 
-fn group_of<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
+pub(super) fn group_of<'a>(state: &'a State, agent: &Name) -> Result<&'a Group, Status> {
     let group = state.group_of_agent(agent);
     group.ok_or_else(|| reeve_convert::refusal(&Refusal::GroupNotFound(format!("of agent {agent}"))))
 }

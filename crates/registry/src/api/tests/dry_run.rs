@@ -60,6 +60,7 @@ const NO_DRY_RUN: &[(&str, &str)] = &[
     ("AgentService/SyncStores", "an agent reports its checks and copies of stores"),
     ("AgentService/SyncMove", "an agent reports whether it has paused a tenant's clients"),
     ("AgentService/SyncWalArchive", "an agent reports the contents of its WAL archive"),
+    ("AgentService/SyncWalPosition", "an agent reports its WAL position"),
 ];
 
 fn has_dry_run(rpc: Rpc) -> bool {

@@ -194,6 +194,9 @@ fn summary(visit: &Visit, observed: &Observed) -> Markup {
     let phase = observed.replication.as_ref().map(|status| (status.phase(), status.can_fail_over));
     parts.push(match phase {
         _ if group.fenced => badge(Tone::Bad, visit.t("fenced")),
+        _ if observed.replication.as_ref().is_ok_and(|status| status.reverted) => {
+            badge(Tone::Bad, visit.t("went back in time"))
+        }
         _ if group.external.is_some() => badge(Tone::Neutral, visit.t("external")),
         _ if group.members.len() < 2 => badge(Tone::Neutral, visit.t("no standby")),
         Ok((ReplicationPhase::Switchover, _)) => badge(Tone::Busy, visit.t("switching over")),

@@ -35,6 +35,9 @@ pub struct Replication {
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.
     pub problem: String,
+    /// The primary went back in time, and is closed. `problem` says what was found.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reverted: bool,
     pub paused_until: Option<String>,
     pub pause_reason: String,
     pub members: Vec<MemberReplication>,
@@ -89,6 +92,7 @@ impl From<&v1::ReplicationStatus> for Replication {
             lease_ms: or_default_lease(status.lease_ms),
             lease_in_force_ms: or_default_lease(status.lease_in_force_ms),
             problem: problem(status),
+            reverted: status.reverted,
             paused_until: status.paused_until.map(|until| time(Some(until))),
             pause_reason: status.pause_reason.clone(),
             members: status.members.iter().map(member).collect(),
@@ -271,6 +275,7 @@ impl Replication {
         let is_excluded =
             |member: &Member| member.name == group.primary || group.policy.never_promotes(&member.name);
         let failover = match self.problem.as_str() {
+            _ if self.reverted => "not now: the primary went back in time".to_owned(),
             "" if self.lease_in_force_ms < LEASE_MS => {
                 format!("automatic, with a lease of {} s", self.lease_in_force_ms as f64 / 1e3)
             }
@@ -295,7 +300,9 @@ impl Replication {
 
     fn notes(&self, group: &str) -> Vec<String> {
         let mut notes: Vec<String> = self.members.iter().flat_map(|member| member.notes(group)).collect();
-        if self.paused_until.is_some() {
+        if self.reverted {
+            notes.push(format!("{}.", self.problem));
+        } else if self.paused_until.is_some() {
             notes.push(format!("To turn automatic failover on again, run: reeve group resume {group}"));
         } else if self.is_stuck() {
             notes.push(format!(

@@ -17,7 +17,7 @@ use crate::api::context::HandlerContext;
 use crate::api::enrollment::certificate;
 use crate::api::enrollment::join::{self, PresentedToken};
 use crate::api::request::parse;
-use crate::api::services::{backup, replication};
+use crate::api::services::{backup, replication, wal_position};
 use crate::policy;
 
 pub(crate) struct AgentHandler {
@@ -132,6 +132,14 @@ impl AgentService for AgentHandler {
     ) -> Result<Response<v1::SyncWalArchiveResponse>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         backup::wal_archive::sync(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn sync_wal_position(
+        &self,
+        request: Request<v1::SyncWalPositionRequest>,
+    ) -> Result<Response<v1::SyncWalPositionResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        wal_position::sync(&self.ctx, &call, &wire).await.map(Response::new)
     }
 
     async fn sync_move(

@@ -5,9 +5,11 @@ use reeve_convert::wal_archive as convert;
 use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
+use reeve_domain::group::reverted::{self, Choice};
 use reeve_domain::machine::operation::{self, Task};
 use reeve_domain::relocation::whole_server::ServerRestore;
 use reeve_domain::tenant::erasure::erase;
+use reeve_domain::values::Name;
 use reeve_domain::{Command, Operation, Refusal, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
@@ -67,8 +69,15 @@ pub(crate) async fn get(
         matches!(source, Source::Archive { archive, .. } | Source::Server(ServerRestore { archive, .. }) if *archive == wanted)
     };
     let agent = call.caller.agent();
-    let has_step =
-        |state: &State| agent.iter().any(|agent| operation::assigned_to(state, agent).any(reads_it));
+    let must_replay = |state: &State, agent: &Name| {
+        state.groups.get(&wanted.group).is_some_and(|group| state.is_primary(group, agent))
+            && matches!(reverted::choice(state, &wanted.group), Some(Choice::Replay(archive)) if *archive == wanted)
+    };
+    let has_step = |state: &State| {
+        agent
+            .iter()
+            .any(|agent| must_replay(state, agent) || operation::assigned_to(state, agent).any(reads_it))
+    };
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
     if !has_step(&state) {

@@ -1,0 +1,91 @@
+//! Sets the tenants' passwords again after an operator has resumed a server that went back in time. Such a server may
+//! have undone a rotation, and may lack the tenants that were created since.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_database::identifiers::RoleSuffix;
+use reeve_domain::TenantId;
+use reeve_host::{Host, disk};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::lost_logins::set_again;
+use crate::checks::health::BrokenLogin;
+use crate::executor::StepExecutor;
+
+const FILE: &str = "resumed.json";
+const FORMAT: u32 = 1;
+/// The first pause between attempts. Later pauses are longer, because each password fetch writes an audit record.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+
+const HAS_ROLE: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)";
+
+/// The last resume after which all logins were repaired.
+#[derive(Serialize, Deserialize)]
+struct Repaired {
+    format: u32,
+    epoch: u64,
+}
+
+/// Repairs the logins once for each epoch in `resumed`.
+pub(crate) async fn run(
+    executor: Arc<StepExecutor>,
+    host: Host,
+    mut resumed: watch::Receiver<u64>,
+    agent_dir: PathBuf,
+) {
+    let path = agent_dir.join(FILE);
+    // If the file cannot be read, the repair is repeated, which only interrupts the tenants' sessions.
+    let saved: Option<Repaired> = disk::read_state(&path, Some(FORMAT)).unwrap_or_default();
+    let mut done = saved.map_or(0, |saved| saved.epoch);
+    loop {
+        let Ok(epoch) = resumed.wait_for(|epoch| *epoch > done).await.map(|epoch| *epoch) else {
+            // The agent is stopping.
+            return std::future::pending().await;
+        };
+        host.wait_until_primary().await;
+        if host.while_primary(repair_all(&executor, &host)).await.is_none() {
+            continue;
+        }
+        done = epoch;
+        let bytes = serde_json::to_vec(&Repaired { format: FORMAT, epoch }).unwrap_or_default();
+        if let Err(error) = disk::write_durably(&path, &bytes) {
+            warn!(%error, "cannot save {FILE}; the next start of the agent sets the passwords again");
+        }
+    }
+}
+
+async fn repair_all(executor: &StepExecutor, host: &Host) {
+    let mut due: BTreeSet<TenantId> = host.hba().allowlists().into_keys().collect();
+    let mut pause = Backoff::between(FIRST_PAUSE, LONGEST_PAUSE);
+    loop {
+        for tenant in due.clone() {
+            match repair(executor, host, &tenant).await {
+                Ok(()) => drop(due.take(&tenant)),
+                Err(error) => warn!(%tenant, %error, "cannot set the tenant's password again yet"),
+            }
+        }
+        if due.is_empty() {
+            return info!("the tenants' passwords are those in the registry again");
+        }
+        sleep(pause.note(Instant::now())).await;
+    }
+}
+
+async fn repair(executor: &StepExecutor, host: &Host, tenant: &TenantId) -> Result<(), Error> {
+    let has_role: bool = sqlx::query_scalar(HAS_ROLE).bind(tenant.as_str()).fetch_one(host.server()).await?;
+    if has_role || host.hba().allowlist_of(tenant).is_none() {
+        return set_again(executor, tenant, BrokenLogin::Lost).await.map(drop);
+    }
+    warn!(%tenant, "the server lacks this tenant, because it went back to a time before the tenant arrived");
+    // Only tenants with a desired login are probed. The probe then fails, and reports the tenant as not ready.
+    host.desired_logins().allow(tenant, RoleSuffix::A, "")
+}

@@ -1,0 +1,91 @@
+//! Tests servers that lose WAL: a host that is reverted to a snapshot, and a former primary that cannot rewind.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use reeve_local::{Fleet, until};
+
+use super::fixture::{GROUP, Hospitals, TIMEOUT, small_fleet};
+use super::point_in_time::restore;
+use super::wal_faults::{moment, switch_wal};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    fleet.add_backup_stores(7).await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    app.open_window("hue").await?;
+    let (host, snapshot) = (fleet.agent(GROUP)?.dir(), app.file("snapshot"));
+    let at_snapshot = app.digest("hue").await?;
+    fleet.lose_host(GROUP)?;
+    copy(host, Path::new(&snapshot))?;
+    fleet.restore_host(GROUP)?;
+
+    // The crash alone must not close the server.
+    app.admit("hue", 1).await?;
+    app.onboard("vn", &["vinh"]).await?;
+    app.expect("secret rotate hue --leaked", 0, &[])?;
+    let (time, archived) = moment(&app).await?;
+    app.wait_archived(&switch_wal(&app).await?).await?;
+    let revert = async || {
+        fleet.lose_host(GROUP)?;
+        fs::remove_dir_all(host)?;
+        copy(Path::new(&snapshot), host)?;
+        fleet.restore_host(GROUP)?;
+        app.eventually(&format!("group get {GROUP}"), |group| group["replication"]["reverted"] == true)
+            .await?;
+        let rules = fs::read_to_string(fleet.postgres(GROUP)?.data_dir().join("pg_hba.conf"))?;
+        ensure!(!rules.contains(&app.database("hue")?), "the server admits a tenant:\n{rules}");
+        anyhow::Ok(())
+    };
+
+    revert().await?;
+    app.expect(&format!("group get {GROUP}"), 0, &["went back in time", "--replay or --from-here"])?;
+    app.eventually("alert ls", |alerts| alerts.to_string().contains("ServerReverted")).await?;
+    app.expect(&format!("group resume {GROUP} --replay --confirm {GROUP}"), 0, &[])?;
+    app.expect_digest("hue", &archived).await?;
+    app.admit("hue", 1).await?;
+    app.admit("vinh", 1).await?;
+    app.open_window("hue").await?;
+
+    revert().await?;
+    app.expect(&format!("group resume {GROUP} --from-here --confirm {GROUP}"), 0, &[])?;
+    app.expect_digest("hue", &at_snapshot).await?;
+    // The snapshot has the password from before the rotation, and lacks the second tenant.
+    app.admit("hue", 1).await?;
+    app.eventually("alert ls", |alerts| alerts.to_string().contains("TenantsNotReady")).await?;
+    app.open_window("hue").await?;
+    app.expect(&restore("hue", &time), 0, &[])?;
+    app.expect_digest("hue", &archived).await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_without_its_wal_clones_itself() -> Result<()> {
+    let fleet = Fleet::builder().nodes(1).members(2).start().await?;
+    let former = fleet.wait_replicated(GROUP).await?;
+    fleet.lose_host(former.name())?;
+    for file in fs::read_dir(former.postgres().data_dir().join("pg_wal"))? {
+        let path = file?.path();
+        if path.is_file() && path.extension().is_none() {
+            fs::remove_file(path)?;
+        }
+    }
+    until("a failover", TIMEOUT, async || {
+        Ok((fleet.primary(GROUP).await?.name() != former.name()).then_some(()))
+    })
+    .await?;
+    fleet.restore_host(former.name())?;
+    let primary = fleet.wait_replicated(GROUP).await?;
+    ensure!(primary.name() != former.name());
+    ensure!(former.postgres().ask("postgres", "SELECT pg_is_in_recovery()").await? == "t");
+    fleet.shutdown().await
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success());
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! Converts the messages with which a primary finds out that it went back in time.
+
+use reeve_domain::State;
+use reeve_domain::group::Group;
+use reeve_domain::group::replication::Lsn;
+use reeve_domain::group::reverted::{self, Choice, Finding, Report, Source, WalPosition};
+use reeve_proto::v1;
+use reeve_proto::v1::sync_wal_position_response::{Choice as WireChoice, FromHere};
+
+use crate::wal_archive::archive_ref;
+
+/// Converts a report. A report with a finding carries the finding's position.
+pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
+    v1::SyncWalPositionRequest {
+        position: Some(position(report.finding.map_or(report.position, |finding| finding.position))),
+        behind: report.finding.map(|finding| position(finding.seen)),
+        behind_archive: report.finding.is_some_and(|finding| finding.source == Source::Archive),
+        persist: report.persist,
+    }
+}
+
+/// Reads a report. A finding whose positions show no step back is ignored.
+pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
+    let position = wire.position.map(position_from_wire).unwrap_or_default();
+    let source = if wire.behind_archive { Source::Archive } else { Source::Registry };
+    let seen = wire.behind.map(position_from_wire).filter(|seen| position.is_behind(seen));
+    Report { position, finding: seen.map(|seen| Finding { position, seen, source }), persist: wire.persist }
+}
+
+/// The response to a report of the group's primary.
+pub fn response(state: &State, group: &Group, seen: Option<WalPosition>) -> v1::SyncWalPositionResponse {
+    let resumed = reverted::resumed(state, &group.name).filter(|resumed| resumed.member == group.primary);
+    v1::SyncWalPositionResponse {
+        seen: seen.map(position),
+        resumed_epoch: resumed.map_or(0, |resumed| resumed.epoch.0),
+        choice: reverted::choice(state, &group.name).map(|choice| match choice {
+            Choice::Replay(archive) => WireChoice::Replay(archive_ref(archive)),
+            Choice::FromHere => WireChoice::FromHere(FromHere {}),
+        }),
+    }
+}
+
+fn position(from: WalPosition) -> v1::WalPosition {
+    v1::WalPosition { system_identifier: from.system_identifier, timeline: from.timeline, lsn: from.lsn.0 }
+}
+
+/// Reads a position.
+pub fn position_from_wire(wire: v1::WalPosition) -> WalPosition {
+    WalPosition { system_identifier: wire.system_identifier, timeline: wire.timeline, lsn: Lsn(wire.lsn) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finding_survives_the_wire_only_if_it_shows_a_step_back() {
+        let at = |lsn| WalPosition { system_identifier: 7, timeline: 2, lsn: Lsn(lsn) };
+        for (seen, source, is_kept) in
+            [(9, Source::Archive, true), (9, Source::Registry, true), (5, Source::Registry, false)]
+        {
+            let finding = Some(Finding { position: at(5), seen: at(seen), source });
+            let report = Report { position: at(5), finding, persist: true };
+            let expected = Report { finding: finding.filter(|_| is_kept), ..report };
+            assert_eq!(report_from_wire(&request(&report)), expected);
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Notices a primary that went back in time, for example because its machine was reverted to a snapshot.
+//!
+//! ```text
+//! the primary's position ─► Mark ─► a later position is behind it ─► Finding ─► an operator's Choice ─► a new archive
+//! ```
+//! The registry's leader keeps each group's newest mark in memory. State gets a mark only every few minutes.
+//!
+//! The agent makes the comparison for a running primary, because a delayed report would look like a step back to the
+//! registry. The registry makes the comparison in an election.
+
+mod order;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::order::{Order, Requested};
+use super::Group;
+use super::replication::{Lsn, Observation, Transition};
+use crate::backup::wal_archive::ArchiveRef;
+use crate::ids::Epoch;
+use crate::machine::state::State;
+use crate::values::Name;
+
+/// The prefix of a mark's resource name in audit records. The group's name follows.
+pub(crate) const RESOURCE_PREFIX: &str = "wal_position/";
+
+/// A position that a server has flushed to disk. A crash does not take a server back before such a position.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WalPosition {
+    pub system_identifier: u64,
+    pub timeline: u32,
+    pub lsn: Lsn,
+}
+
+/// A position that a group's primary has reported.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Mark {
+    pub member: Name,
+    /// The group's epoch at the time of the report.
+    pub epoch: Epoch,
+    pub position: WalPosition,
+}
+
+/// The proof that a primary went back in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Finding {
+    pub position: WalPosition,
+    /// The later position that the server had reached before.
+    pub seen: WalPosition,
+    pub source: Source,
+}
+
+/// Where the later position is recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    Registry,
+    Archive,
+}
+
+/// How the agent of a group's only member must resume its server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Choice {
+    /// Restore the server to the end of this archive.
+    Replay(ArchiveRef),
+    /// Keep the server's data, and give up the later commits.
+    FromHere,
+}
+
+/// The last time that an operator resumed a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Resumed {
+    pub member: Name,
+    /// The epoch that began then. The group's new WAL archive has this epoch.
+    pub epoch: Epoch,
+}
+
+/// What State holds about one group's WAL position.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Record {
+    pub mark: Option<Mark>,
+    /// Set while the group's primary is closed because it went back in time.
+    pub finding: Option<Finding>,
+    /// Set while the primary's agent carries out an operator's choice.
+    pub choice: Option<Choice>,
+    pub resumed: Option<Resumed>,
+}
+
+/// A primary's report of its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub position: WalPosition,
+    pub finding: Option<Finding>,
+    /// The agent asks for a mark in State, because rows have changed since it last asked.
+    pub persist: bool,
+}
+
+/// What the registry's leader does with a report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Review {
+    /// The newest position that the server is known to have reached before this report.
+    pub seen: Option<WalPosition>,
+    /// The mark that the leader keeps in memory from now on.
+    pub remembered: Option<Mark>,
+    pub order: Option<Order>,
+}
+
+impl WalPosition {
+    /// Whether `other` is a later position of the same server.
+    pub fn is_behind(&self, other: &WalPosition) -> bool {
+        self.system_identifier == other.system_identifier && self < other
+    }
+}
+
+impl fmt::Display for WalPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on timeline {}", self.lsn, self.timeline)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let source = match self.source {
+            Source::Registry => "the registry has seen",
+            Source::Archive => "the WAL archive reaches",
+        };
+        write!(f, "its WAL ends at {}, but {source} {}", self.position, self.seen)
+    }
+}
+
+impl State {
+    /// Whether a group's primary is closed because it went back in time.
+    pub fn is_reverted(&self, group: &Name) -> bool {
+        finding(self, group).is_some()
+    }
+}
+
+fn finding(state: &State, group: &Name) -> Option<Finding> {
+    state.wal_positions.get(group)?.finding
+}
+
+/// The choice that a group's agent has not finished carrying out.
+pub fn choice<'a>(state: &'a State, group: &Name) -> Option<&'a Choice> {
+    state.wal_positions.get(group)?.choice.as_ref()
+}
+
+/// The last time that an operator resumed the group.
+pub fn resumed<'a>(state: &'a State, group: &Name) -> Option<&'a Resumed> {
+    state.wal_positions.get(group)?.resumed.as_ref()
+}
+
+/// What was found about the group's primary, and what the operator can do.
+pub fn explain(state: &State, group: &Group) -> Option<String> {
+    let name = &group.name;
+    let found = finding(state, name)?;
+    let next = match choice(state, name) {
+        Some(Choice::Replay(_)) => "Its agent is replaying the archive".to_owned(),
+        Some(Choice::FromHere) => "Its agent is opening it without the later commits".to_owned(),
+        None if needs_election(state, group) => {
+            format!("Fail over to a standby that is ahead, or run `reeve group resume {name} --from-here`")
+        }
+        None => format!("Run `reeve group resume {name}` with --replay or --from-here"),
+    };
+    Some(format!("{found}. {next}"))
+}
+
+/// Whether the group's primary can open again only through an election.
+fn needs_election(state: &State, group: &Group) -> bool {
+    group.members.len() > 1 || !state.has_primary(&group.name)
+}
+
+/// Decides what follows from a report of the group's primary. `remembered` is the mark in the leader's memory.
+pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &Report) -> Review {
+    let (name, position) = (group.name.clone(), report.position);
+    let known = finding(state, &name);
+    let marks = marks(state, group, remembered.as_ref());
+    let all = marks.chain(known.map(|known| known.seen));
+    let seen = all.filter(|seen| seen.system_identifier == position.system_identifier).max();
+    if let Some(finding) = report.finding {
+        let order = Order::Found { group: name, member: group.primary.clone(), finding };
+        return Review { seen, remembered, order: (known != Some(finding)).then_some(order) };
+    }
+    if seen.is_some_and(|seen| position.is_behind(&seen)) {
+        return Review { seen, remembered, order: None };
+    }
+    // A group without tenants has no mark, because a recovery may replace its server.
+    let has_tenants = state.databases_in(&name) > 0;
+    let mark = has_tenants.then(|| Mark { member: group.primary.clone(), epoch: group.epoch, position });
+    let stored = state.wal_positions.get(&name).and_then(|record| record.mark.as_ref());
+    let is_due = stored != mark.as_ref() && (report.persist || !has_tenants);
+    let order = match known {
+        Some(_) => Some(Order::End { group: name, mark: mark.clone() }),
+        None => is_due.then(|| Order::Mark { group: name, mark: mark.clone() }),
+    };
+    Review { seen, remembered: mark, order }
+}
+
+/// Whether this transition must wait, because it would promote a former primary that went back in time.
+pub fn blocks(state: &State, group: &Group, transition: &Transition) -> bool {
+    state.is_reverted(&group.name)
+        && matches!(transition, Transition::Promote { candidate, .. } if *candidate == group.primary)
+}
+
+/// The order to commit instead of this transition, if it would promote a former primary that has lost WAL.
+pub fn found_in_election(
+    state: &State,
+    group: &Group,
+    remembered: Option<&Mark>,
+    reports: &Observation,
+    transition: &Transition,
+) -> Option<Order> {
+    let Transition::Promote { candidate, position: lsn, .. } = transition else {
+        return None;
+    };
+    // A restored registry does not know the failovers after its backup, which may have rewound the candidate.
+    if *candidate != group.primary || state.replication_of(group).is_restored() {
+        return None;
+    }
+    let seen = marks(state, group, remembered).max().filter(|seen| *lsn < seen.lsn)?;
+    let timeline = reports.reports.get(candidate).map_or(seen.timeline, |report| report.timeline);
+    let position = WalPosition { timeline, lsn: *lsn, ..seen };
+    let finding = Finding { position, seen, source: Source::Registry };
+    Some(Order::Found { group: group.name.clone(), member: candidate.clone(), finding })
+}
+
+/// The positions that the group's primary must have reached. A mark no longer counts after a promotion, because a
+/// failover may discard WAL. It also no longer counts after an operator has resumed the group.
+fn marks<'a>(
+    state: &'a State,
+    group: &'a Group,
+    remembered: Option<&'a Mark>,
+) -> impl Iterator<Item = WalPosition> + 'a {
+    let name = &group.name;
+    let promoted = state.replication.get(name).and_then(|replication| replication.history.last());
+    let promoted = promoted.map(|promotion| promotion.epoch);
+    let since = promoted.max(resumed(state, name).map(|resumed| resumed.epoch));
+    let has_tenants = state.databases_in(name) > 0;
+    let stored = state.wal_positions.get(name).and_then(|record| record.mark.as_ref());
+    let counts = move |mark: &&Mark| has_tenants && mark.member == group.primary && Some(mark.epoch) >= since;
+    stored.into_iter().chain(remembered).filter(counts).map(|mark| mark.position)
+}
+
+/// Ends a group's finding. Call this when the group has a new primary.
+pub(crate) fn end(state: &mut State, group: &Name) {
+    if let Some(record) = state.wal_positions.get_mut(group) {
+        (record.finding, record.choice) = (None, None);
+    }
+}

@@ -1,0 +1,173 @@
+//! The commands that record a primary's WAL position, close a primary that went back in time, and resume it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Choice, Finding, Mark, RESOURCE_PREFIX, Record, Resumed, needs_election};
+use crate::backup::wal_archive;
+use crate::cluster::version::RELEASE_0_4;
+use crate::group::primary_opening;
+use crate::group::replication::{Cause, Election, Transition};
+use crate::ids::Stamp;
+use crate::machine::command::{Description, Effect, Requirement, on_fleet};
+use crate::machine::operation;
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::values::Name;
+
+/// A command about a group's WAL position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum Order {
+    /// Replaces the group's mark.
+    Mark { group: Name, mark: Option<Mark> },
+    /// The group's primary went back in time.
+    Found { group: Name, member: Name, finding: Finding },
+    /// The group's primary is no longer behind. Also replaces the group's mark.
+    End { group: Name, mark: Option<Mark> },
+    /// An operator has chosen how the group continues.
+    Resume { group: Name, requested: Requested, reason: String },
+}
+
+/// The two ways to resume a primary that went back in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Requested {
+    Replay,
+    FromHere,
+}
+
+impl Order {
+    pub(crate) fn apply(self, state: &mut State, at: Stamp) -> Result<Change, Refusal> {
+        match self {
+            Order::Mark { group, mark } => {
+                state.group(&group)?;
+                if record(state, &group).mark == mark {
+                    return Ok(Change::none());
+                }
+                edit(state, &group, |record| record.mark = mark);
+                Ok(Change::of(format!("{RESOURCE_PREFIX}{group}")))
+            }
+            Order::Found { group, member, finding } => {
+                if state.group(&group)?.primary != member || record(state, &group).finding == Some(finding) {
+                    return Ok(Change::none());
+                }
+                edit(state, &group, |record| (record.finding, record.choice) = (Some(finding), None));
+                // Keep clients away until the agent confirms that the server admits them again.
+                primary_opening::await_group(state, &group);
+                Ok(touch(state, &group))
+            }
+            Order::End { group, mark } => {
+                if !state.is_reverted(&group) || !state.has_primary(&group) {
+                    return Ok(Change::none());
+                }
+                edit(state, &group, |record| {
+                    (record.mark, record.finding, record.choice) = (mark, None, None)
+                });
+                operation::follow_primary(state, at, &group);
+                Ok(touch(state, &group))
+            }
+            Order::Resume { group, requested, .. } => resume(state, at, &group, requested),
+        }
+    }
+
+    #[rustfmt::skip]
+    pub(crate) fn describe(&self) -> Description<'_> {
+        use crate::access::role::Action::ChangeGroup;
+        let position = |mark: &Option<Mark>| mark.as_ref().map(|mark| mark.position.to_string()).unwrap_or_default();
+        match self {
+            Order::Mark { mark, .. } =>
+                Description::new(RELEASE_0_4, "group.wal_position", Requirement::Pilot, Effect::Plain)
+                    .detail(move || position(mark)),
+            Order::Found { member, finding, .. } =>
+                Description::new(RELEASE_0_4, "group.reverted", Requirement::Pilot, Effect::Plain)
+                    .detail(move || format!("{member}: {finding}")),
+            Order::End { mark, .. } =>
+                Description::new(RELEASE_0_4, "group.reopen", Requirement::Pilot, Effect::Plain)
+                    .detail(move || position(mark)),
+            Order::Resume { group, requested, reason } =>
+                Description::new(RELEASE_0_4, "group.resume_reverted", on_fleet(ChangeGroup), Effect::Group(group))
+                    .implies(&["group.accept_data_loss"])
+                    .detail(move || {
+                        let how = match requested {
+                            Requested::Replay => "by replaying the archive",
+                            Requested::FromHere => "from here",
+                        };
+                        if reason.is_empty() { how.to_owned() } else { format!("{how}; {reason}") }
+                    }),
+        }
+    }
+}
+
+/// Records an operator's choice. The group begins a new epoch, and with it a new WAL archive. The former archive keeps
+/// the history that the server has lost.
+fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Result<Change, Refusal> {
+    let mut group = state.group(name)?.clone();
+    let known = record(state, name);
+    let Some(finding) = known.finding else {
+        let why = format!("the primary of group {name} has not gone back in time");
+        return Err(Refusal::field("resume_reverted", why));
+    };
+    let (archives, is_election) = (wal_archive::of(state, name), needs_election(state, &group));
+    let choice = match requested {
+        Requested::FromHere => Choice::FromHere,
+        Requested::Replay if is_election => {
+            let why = format!(
+                "only the server of a group without standbys can replay its archive; fail over to a standby that is \
+                 ahead, or recover group {name} on another group"
+            );
+            return Err(Refusal::field("resume_reverted", why));
+        }
+        Requested::Replay => {
+            let newest =
+                archives.iter().rfind(|one| one.at.system_identifier == finding.seen.system_identifier);
+            let Some(archive) = newest.filter(|one| !one.ranges().is_empty()) else {
+                let why = format!(
+                    "group {name} has no WAL archive with a base backup, so it can only go on from here"
+                );
+                return Err(Refusal::field("resume_reverted", why));
+            };
+            Choice::Replay(archive.at.clone())
+        }
+    };
+    if known.choice.as_ref() == Some(&choice) {
+        return Ok(Change::none());
+    }
+    group.epoch = archives.iter().map(|archive| archive.at.epoch).fold(group.epoch, Ord::max);
+    let revision = state.revision.next();
+    match state.replication.get_mut(name).filter(|_| is_election) {
+        Some(replication) => {
+            let election =
+                Election { cause: Cause::PrimaryStopped, target: None, shutdown_lsn: None, began: at };
+            replication.apply(&mut group, Transition::Elect(election), at, revision);
+        }
+        None => group.epoch = group.epoch.next(),
+    }
+    edit(state, name, |record| {
+        record.resumed = Some(Resumed { member: group.primary.clone(), epoch: group.epoch });
+        (record.finding, record.choice) =
+            if is_election { (None, None) } else { (Some(finding), Some(choice)) };
+    });
+    state.groups.insert(name.clone(), group);
+    Ok(touch(state, name))
+}
+
+fn record(state: &State, group: &Name) -> Record {
+    state.wal_positions.get(group).cloned().unwrap_or_default()
+}
+
+fn edit(state: &mut State, group: &Name, change: impl FnOnce(&mut Record)) {
+    let mut next = record(state, group);
+    change(&mut next);
+    match next == Record::default() {
+        true => state.wal_positions.remove(group),
+        false => state.wal_positions.insert(group.clone(), next),
+    };
+}
+
+/// Raises the group's revision, so that watches and caches see the change.
+fn touch(state: &mut State, name: &Name) -> Change {
+    let revision = state.revision.next();
+    if let Some(group) = state.groups.get_mut(name) {
+        group.modified = revision;
+    }
+    Change::group(name)
+}

@@ -1,0 +1,150 @@
+//! Tests how the registry notices a primary that went back in time, and how an operator resumes it.
+
+use reeve_domain::backup::wal_archive;
+use reeve_domain::cluster::version;
+use reeve_domain::group::Group;
+use reeve_domain::group::replication::{Lsn, Observation, Transition};
+use reeve_domain::group::reverted::{
+    self, Choice, Finding, Mark, Order, Report, Requested, Source, WalPosition,
+};
+use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::{Actor, Command, Epoch, Refusal};
+
+use crate::backup::fixture::assert_refused;
+use crate::backup::wal_archive::{archiving, report, send};
+use crate::fixture::standbys::{elect, quorum};
+use crate::fixture::{TestCluster, name};
+
+fn at(timeline: u32, lsn: u64) -> WalPosition {
+    WalPosition { system_identifier: 42, timeline, lsn: Lsn(lsn) }
+}
+
+fn finding() -> Finding {
+    Finding { position: at(1, 100), seen: at(1, 900), source: Source::Archive }
+}
+
+pub fn found() -> Command {
+    Command::Reverted(Order::Found { group: name("vn-1"), member: name("vn-1"), finding: finding() })
+}
+
+pub fn add_to_log(world: &mut TestCluster) {
+    let (group, member) = (name("eu-1"), name("eu-1"));
+    let mark = Some(Mark { member: member.clone(), epoch: Epoch(1), position: at(1, 900) });
+    let resume = |requested| Order::Resume { group: group.clone(), requested, reason: "a snapshot".into() };
+    for order in [
+        Order::Mark { group: group.clone(), mark: mark.clone() },
+        Order::Found { group: group.clone(), member, finding: finding() },
+        resume(Requested::Replay),
+        resume(Requested::FromHere),
+        Order::End { group: group.clone(), mark },
+    ] {
+        world.say(Command::Reverted(order));
+    }
+}
+
+fn group(world: &TestCluster) -> &Group {
+    &world.state.groups[&name("vn-1")]
+}
+
+fn resume(world: &mut TestCluster, requested: Requested) -> Result<(), Refusal> {
+    let order = Order::Resume { group: name("vn-1"), requested, reason: String::new() };
+    world.say(Command::Reverted(order)).outcome.map(drop)
+}
+
+/// Handles a report as the leader does, and returns the position that the agent compares with its own.
+fn sync(
+    world: &mut TestCluster,
+    memory: &mut Option<Mark>,
+    position: WalPosition,
+    persist: bool,
+) -> Option<WalPosition> {
+    let report = Report { position, finding: None, persist };
+    let review = reverted::review(&world.state, group(world), memory.take(), &report);
+    *memory = review.remembered;
+    if let Some(order) = review.order {
+        world.say_as(Actor::Pilot, Command::Reverted(order)).outcome.unwrap();
+    }
+    review.seen
+}
+
+#[test]
+fn the_mark_only_rises_and_reaches_the_log_only_on_request() {
+    let (mut world, mut memory) = (TestCluster::hospital(), None);
+    let revision = world.state.revision;
+    assert_eq!(sync(&mut world, &mut memory, at(1, 500), false), None);
+    assert_eq!(sync(&mut world, &mut memory, at(1, 100), true), Some(at(1, 500)));
+    assert_eq!(world.state.revision, revision);
+    assert_eq!(sync(&mut world, &mut memory, at(1, 600), true), Some(at(1, 500)));
+    // A new leader has only the mark in State.
+    assert_eq!(sync(&mut world, &mut None, at(1, 100), false), Some(at(1, 600)));
+    let other_server = WalPosition { system_identifier: 43, ..at(1, 100) };
+    assert_eq!(sync(&mut world, &mut memory, other_server, false), None);
+    assert!(at(1, 900).is_behind(&at(2, 100)) && !at(2, 100).is_behind(&at(1, 900)));
+}
+
+#[test]
+fn a_group_without_tenants_has_no_mark() {
+    let (mut world, mut memory) = (TestCluster::with_regions(&["vn"]), None);
+    sync(&mut world, &mut memory, at(1, 500), true);
+    assert_eq!(sync(&mut world, &mut memory, at(1, 100), false), None);
+    assert!(world.state.wal_positions.is_empty());
+}
+
+#[test]
+fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
+    let (mut world, vn_1) = (archiving(), name("vn-1"));
+    assert_eq!(version::since(&found()), version::RELEASE_0_4);
+    assert_refused(resume(&mut world, Requested::FromHere), "has not gone back in time");
+    world.say_as(Actor::Pilot, found());
+    assert_eq!(world.alerting(Kind::ServerReverted), ["vn-1"]);
+    assert!(!world.state.is_steady(&vn_1));
+    assert!(reverted::explain(&world.state, group(&world)).unwrap().contains("--replay or --from-here"));
+    assert_refused(resume(&mut world, Requested::Replay), "no WAL archive with a base backup");
+
+    let listed = report(&world, "vn-1", &[(world.now, world.now)]);
+    send(&mut world, listed.clone());
+    resume(&mut world, Requested::Replay).unwrap();
+    assert_eq!(reverted::choice(&world.state, &vn_1), Some(&Choice::Replay(listed.archive.clone())));
+    resume(&mut world, Requested::FromHere).unwrap();
+    assert_eq!(reverted::choice(&world.state, &vn_1), Some(&Choice::FromHere));
+    assert!(wal_archive::wanted(&world.state, group(&world), 42).unwrap().epoch > listed.archive.epoch);
+
+    sync(&mut world, &mut None, at(1, 200), false);
+    assert!(world.state.is_reverted(&vn_1), "a delayed report must not end the finding");
+    sync(&mut world, &mut None, at(2, 200), false);
+    assert!(world.state.is_steady(&vn_1) && world.alerting(Kind::ServerReverted).is_empty());
+    assert!(wal_archive::find(&world.state, &listed.archive).is_some());
+    assert_eq!(sync(&mut world, &mut None, at(1, 5_000), false), Some(at(2, 200)));
+}
+
+#[test]
+fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
+    let promote = |candidate, lsn| Transition::Promote {
+        candidate: name(candidate),
+        position: Lsn(lsn),
+        quorum: quorum(&[]),
+    };
+    for fails_over in [true, false] {
+        let (mut world, mut memory) = (TestCluster::hospital().with_standbys(), None);
+        sync(&mut world, &mut memory, at(1, 900), false);
+        world.advance(elect());
+        let found_in = |world: &TestCluster, transition: &Transition| {
+            let reports = Observation::default();
+            reverted::found_in_election(&world.state, group(world), memory.as_ref(), &reports, transition)
+        };
+        assert_eq!(found_in(&world, &promote("vn-1", 900)), None);
+        assert_eq!(found_in(&world, &promote("vn-2", 100)), None, "a standby may lack the last WAL");
+        let order = found_in(&world, &promote("vn-1", 100)).unwrap();
+        world.say_as(Actor::Pilot, Command::Reverted(order));
+        assert!(reverted::blocks(&world.state, group(&world), &promote("vn-1", 100)));
+        assert!(!reverted::blocks(&world.state, group(&world), &promote("vn-2", 100)));
+        assert_refused(resume(&mut world, Requested::Replay), "without standbys");
+        if fails_over {
+            world.promote();
+        } else {
+            resume(&mut world, Requested::FromHere).unwrap();
+        }
+        assert!(!world.state.is_reverted(&name("vn-1")));
+        assert_eq!(found_in(&world, &promote("vn-1", 100)), None);
+    }
+}

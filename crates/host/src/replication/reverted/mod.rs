@@ -1,0 +1,301 @@
+//! Notices that this primary went back in time, closes it, and carries out the operator's choice.
+//!
+//! ```text
+//! start, closed ─► compare with the registry and the archive ─► open ─► compare with the registry every second
+//!                              └─► behind: closed, archiving held ◄────────────┘
+//!                                     └─► the operator's choice ─► a new timeline ─► open
+//! ```
+//! A member of a group with standbys starts through an election, in which the registry makes the first comparison.
+
+mod position;
+mod saved;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reeve_client::grpc::{Api, reason};
+use reeve_convert::wal_position::{position_from_wire, request};
+use reeve_database::Error;
+use reeve_database::backoff::Backoff;
+use reeve_domain::group::reverted::{Finding, Report, Source, WalPosition};
+use reeve_proto::v1::sync_wal_position_response::Choice;
+use reeve_proto::v1::{ErrorReason, SyncWalPositionResponse};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Status};
+use tracing::{debug, info, warn};
+
+pub(super) use self::saved::PositionFile;
+use self::saved::Saved;
+use super::member::Member;
+use super::saved::Stage;
+use super::sync::is_unsupported;
+use crate::handle::Host;
+use crate::mode::Mode;
+use crate::pitr::{self, Pitr, reverted as archive};
+
+const PERIOD: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the start waits for the archive's listing. The comparison continues after the server has opened.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
+const ARCHIVE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often the registry is asked to replicate the position of a server whose rows change.
+const PERSIST_EVERY: Duration = Duration::from_secs(300);
+const RESUME_PAUSE_MIN: Duration = Duration::from_secs(5);
+const RESUME_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The key of this check's fault and error in the member's report.
+const CHECK: &str = "WAL position";
+
+/// Starts a group's only member. If PostgreSQL was down, it starts closed and with archiving held, and the caller
+/// must then call [`Member::check_before_opening`].
+pub(super) async fn start_alone(host: &Host, file: &PositionFile) -> Result<(), Error> {
+    let is_reverted = file.get().finding.is_some();
+    let is_down = host.installation().has_data() && !host.postmaster().exists();
+    if is_down && is_reverted {
+        host.supervisor().cancel_new_timeline()?;
+    }
+    if is_down || is_reverted {
+        host.hba().close_before_start();
+        archive::hold_archiving(host);
+    }
+    host.start_alone().await?;
+    if is_down && !is_reverted {
+        let (start, is_held) = (position::at_start(host).await?, archive::is_held(host));
+        file.update(|saved| {
+            saved.for_registry = saved.for_registry.or(Some(start));
+            saved.for_archive = saved.for_archive.or(Some(start)).filter(|_| is_held);
+        });
+    }
+    Ok(())
+}
+
+impl Member {
+    /// Opens a server that [`start_alone`] has closed, unless the server went back in time. If the registry or the
+    /// store does not answer, the server opens without that comparison.
+    pub(super) async fn check_before_opening(&self, api: &Api) -> Result<(), Error> {
+        if self.host.mode() != Mode::Closed {
+            return Ok(());
+        }
+        let saved = self.positions.get();
+        let (answer, listed) = tokio::join!(
+            self.compare_with_registry(api, saved.for_registry.unwrap_or_default(), false),
+            timeout(ARCHIVE_TIMEOUT, self.compare_with_archive()),
+        );
+        let is_replaced = answer.as_ref().is_err_and(|status| reason(status) == Some(ErrorReason::Fenced));
+        if let Some(finding) = self.positions.get().finding {
+            self.close_reverted(finding).await;
+        }
+        // If the group has another primary, the server stays closed until the topology arrives.
+        if is_replaced || self.is_reverted() {
+            return Ok(());
+        }
+        let errors = [
+            ("the registry", answer.err().map(|status| status.message().to_owned())),
+            (
+                "the WAL archive",
+                listed.map_or(Some("it is slow".to_owned()), |read| read.err().map(|e| e.to_string())),
+            ),
+        ];
+        for (source, error) in errors.into_iter().filter_map(|(source, error)| Some((source, error?))) {
+            warn!(error, "the server opens, but its WAL position is not checked against {source} yet");
+        }
+        // Do not use `set_mode`, which would replace the saved logins with those in the catalog.
+        self.host.hba().switch_mode(Mode::Primary)?;
+        self.host.hba().renew().await
+    }
+
+    /// Whether this server must stay closed, because it went back in time.
+    pub(super) fn is_reverted(&self) -> bool {
+        self.positions.get().finding.is_some()
+    }
+
+    /// Compares the position whenever this member is the primary. Publishes the epoch of each resume in `resumed`.
+    pub(super) async fn watch_position(self: Arc<Member>, api: Api, pitr: Pitr, resumed: watch::Sender<u64>) {
+        let mut stages = self.store.watch();
+        loop {
+            if self.store.get().stage == Stage::Open {
+                // The sender lives as long as `self`.
+                let demoted = async { stages.wait_for(|saved| saved.stage != Stage::Open).await.is_ok() };
+                tokio::select! {
+                    never = self.watch_registry(&api, &pitr, &resumed) => match never {},
+                    never = self.watch_archive() => match never {},
+                    _ = demoted => {}
+                }
+            }
+            // The election makes its own comparison.
+            if self.is_reverted() {
+                pitr::stop_archiving(&self.host);
+            }
+            self.forget_positions();
+            let _ = stages.wait_for(|saved| saved.stage == Stage::Open).await;
+        }
+    }
+
+    async fn watch_registry(&self, api: &Api, pitr: &Pitr, resumed: &watch::Sender<u64>) -> Infallible {
+        let host = &self.host;
+        // The position to report. It is read before the pause, and replaced only after the registry has answered. If
+        // the machine resumes from a snapshot of its memory, it therefore reports a position from before the snapshot.
+        let mut next = self.positions.get().for_registry;
+        let (mut rows, mut rows_read, mut persist) = (None, Instant::now(), false);
+        let mut resume_pause = Backoff::between(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
+        let mut last_choice = None;
+        loop {
+            let finding = self.positions.get().finding;
+            if let Some(finding) = finding {
+                self.close_reverted(finding).await;
+            }
+            let mut is_answered = true;
+            if let Some(position) = finding.map(|finding| finding.position).or(next) {
+                match self.compare_with_registry(api, position, persist).await {
+                    Ok(answer) if finding.is_some() => {
+                        next = None;
+                        let is_due = answer.choice != last_choice || resume_pause.is_due(Instant::now());
+                        last_choice.clone_from(&answer.choice);
+                        if let Some(choice) = answer.choice.filter(|_| is_due)
+                            && self.note(CHECK, self.resume(choice, pitr).await).is_none()
+                        {
+                            resume_pause.note(Instant::now());
+                        }
+                    }
+                    Ok(answer) => {
+                        persist = false;
+                        resumed.send_replace(answer.resumed_epoch);
+                    }
+                    Err(status) => {
+                        is_answered = false;
+                        debug!(error = status.message(), "the WAL position was not checked");
+                    }
+                }
+            }
+            if is_answered && host.postmaster().is_ready() {
+                next = position::flushed(host).await.ok().filter(position::ends_record).or(next);
+                if rows_read.elapsed() >= PERSIST_EVERY {
+                    let now = position::row_changes(host).await.ok();
+                    persist |= std::mem::replace(&mut rows, now) != now;
+                    rows_read = Instant::now();
+                }
+            }
+            sleep(PERIOD).await;
+        }
+    }
+
+    /// Reports `position`, or the finding if there is one. Closes the server if the registry has seen a later position.
+    async fn compare_with_registry(
+        &self,
+        api: &Api,
+        position: WalPosition,
+        persist: bool,
+    ) -> Result<SyncWalPositionResponse, Status> {
+        let finding = self.positions.get().finding;
+        let mut call = Request::new(request(&Report { position, finding, persist }));
+        call.set_timeout(CALL_TIMEOUT);
+        let answer = match api.agents().sync_wal_position(call).await {
+            Ok(answer) => answer.into_inner(),
+            // An older registry could not resume a closed server, so the server must not stay closed.
+            Err(status) if is_unsupported(&status) => {
+                if finding.is_some() {
+                    warn!(
+                        "the server opens although it went back in time, because the registry is too old to resume it"
+                    );
+                    self.forget_positions();
+                    self.open_again().await;
+                }
+                SyncWalPositionResponse::default()
+            }
+            Err(status) => return Err(status),
+        };
+        let position = finding.map_or(position, |finding| finding.position);
+        if let Some(seen) = answer.seen.map(position_from_wire).filter(|seen| position.is_behind(seen)) {
+            self.record_finding(Finding { position, seen, source: Source::Registry }).await;
+        }
+        self.positions.update(|saved| saved.for_registry = None);
+        Ok(answer)
+    }
+
+    async fn watch_archive(&self) -> Infallible {
+        let mut pause = Backoff::between(PERIOD, ARCHIVE_PAUSE_MAX);
+        while let Err(error) = self.compare_with_archive().await {
+            debug!(%error, "the WAL position is not checked against the archive yet");
+            sleep(pause.note(Instant::now())).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Compares the position at the start with the archive's end, if that is due. Then lets PostgreSQL archive again.
+    async fn compare_with_archive(&self) -> Result<(), Error> {
+        // Without the hold, the archive may have later segments from this very run of the server.
+        if let Some(position) = self.positions.get().for_archive.filter(|_| archive::is_held(&self.host)) {
+            let end = archive::archived_end(&self.host, position.system_identifier).await?;
+            // An operator may have resumed the server during the listing.
+            let is_due = self.positions.get().for_archive.is_some();
+            if let Some(seen) = end.filter(|end| is_due && position.is_behind(end)) {
+                self.record_finding(Finding { position, seen, source: Source::Archive }).await;
+            }
+        }
+        self.positions.update(|saved| saved.for_archive = None);
+        if !self.is_reverted() {
+            archive::release_archiving(&self.host)?;
+        }
+        Ok(())
+    }
+
+    /// Saves a finding, unless an earlier finding names a later position, and closes the server.
+    async fn record_finding(&self, finding: Finding) {
+        if self.positions.get().finding.is_none_or(|known| known.seen < finding.seen) {
+            self.positions.update(|saved| saved.finding = Some(finding));
+            self.close_reverted(finding).await;
+        }
+    }
+
+    /// Closes the server to tenants, and holds its archiving. Safe to repeat.
+    async fn close_reverted(&self, finding: Finding) {
+        archive::hold_archiving(&self.host);
+        self.status.send_modify(|status| status.is_open = false);
+        let closed = self.host.set_mode(Mode::Closed).await;
+        // The agent's folder went back in time too, so it may lack tenants, or still admit deleted ones.
+        self.note("close", closed.and_then(|()| self.host.hba().distrust_own_allowlists()));
+        self.set_fault(CHECK, Some(format!("it went back in time: {finding}")));
+    }
+
+    /// Carries out the operator's choice. Safe to repeat.
+    ///
+    /// The server ends on a timeline that is later than any that it is known to have used. Its positions then count as
+    /// later than those of the lost history, even if the machine is reverted to another snapshot of that history.
+    async fn resume(&self, choice: Choice, pitr: &Pitr) -> Result<(), Error> {
+        let (host, Some(finding)) = (&self.host, self.positions.get().finding) else {
+            return Ok(());
+        };
+        // The former archive must get none of this server's WAL.
+        pitr::stop_archiving(host);
+        let is_behind = |now: WalPosition| now.timeline <= finding.seen.timeline;
+        if let Choice::Replay(archive) = choice
+            && is_behind(position::flushed(host).await?)
+        {
+            info!("restoring the server from its WAL archive");
+            let replayed = pitr.replay_own_archive(archive, finding.position.lsn).await;
+            replayed.map_err(|error| error.of("the archive was not replayed"))?;
+        }
+        while is_behind(position::flushed(host).await?) {
+            host.supervisor().begin_timeline().await?;
+        }
+        let version = self.answers.borrow().as_ref().map(|answer| answer.admission_version);
+        self.admission.wait_for(version.unwrap_or_default()).await;
+        self.forget_positions();
+        self.open_again().await;
+        Ok(())
+    }
+
+    async fn open_again(&self) {
+        self.persist("open", async || self.host.set_mode(Mode::Primary).await).await;
+        self.status.send_modify(|status| status.is_open = true);
+        info!("the server admits tenants again");
+    }
+
+    fn forget_positions(&self) {
+        self.positions.update(|saved| *saved = Saved::default());
+        self.set_fault(CHECK, None);
+        self.note(CHECK, archive::release_archiving(&self.host).map_err(Error::from));
+    }
+}

@@ -1,0 +1,58 @@
+//! Records a primary's WAL position, and sends its agent what the agent needs to notice a step back in time.
+
+use std::time::Duration;
+
+use reeve_convert::wal_position as convert;
+use reeve_domain::cluster::version::RELEASE_0_4;
+use reeve_domain::{Command, Refusal, State};
+use reeve_proto::v1;
+use tonic::Status;
+use tracing::debug;
+
+use super::replication::{calling_agent, group_of, read};
+use crate::api::context::HandlerContext;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::policy;
+
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs on the leader, which keeps each group's newest position in memory.
+pub(crate) async fn sync(
+    ctx: &HandlerContext,
+    call: &AdmittedCall,
+    wire: &v1::SyncWalPositionRequest,
+) -> Result<v1::SyncWalPositionResponse, Status> {
+    let agent = calling_agent(call)?;
+    let is_enough = |state: &State| state.cluster.version >= RELEASE_0_4;
+    let state = ctx.state_with(call, is_enough).await?;
+    if !is_enough(&state) {
+        return Err(reeve_convert::refusal(&Refusal::ClusterVersionTooLow {
+            command: "SyncWalPosition".to_owned(),
+            needs: RELEASE_0_4,
+            is: state.cluster.version,
+            behind: String::new(),
+        }));
+    }
+    if !ctx.node.consensus.is_leader() {
+        return ctx.at_leader_once(call, wire).await;
+    }
+    let state = read(ctx, call).await?;
+    let group = group_of(&state, &agent)?;
+    if !state.is_primary(group, &agent) {
+        return Err(reeve_convert::refusal(&Refusal::Fenced(format!("agent {agent} is not a primary"))));
+    }
+    let review = ctx.node.replication.review_position(&state, group, &convert::report_from_wire(wire));
+    let Some(order) = review.order else {
+        return Ok(convert::response(&state, group, review.seen));
+    };
+    let committed = async {
+        let permit = policy::for_controller(&ctx.node.consensus).await?;
+        policy::propose(&ctx.node, permit, Command::Reverted(order), COMMIT_TIMEOUT).await
+    };
+    // The agent's next report repeats a finding, and a lost mark only leaves an older mark in State.
+    if let Err(error) = committed.await {
+        debug!(%error, "a primary's WAL position was not committed");
+    }
+    // A choice in `state` was made for an earlier finding, so do not send it.
+    Ok(v1::SyncWalPositionResponse { choice: None, ..convert::response(&state, group, review.seen) })
+}

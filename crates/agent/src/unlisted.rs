@@ -3,6 +3,9 @@
 //! Such a database can appear after a failover to a lagging replica. Either the replica missed the undo of a restore,
 //! or it missed the drop of a replaced database. The registry does not know the database, and so never expires it. If
 //! an undo was missed, the database may hold the only copy of some rows.
+//!
+//! Also finds the databases of tenants that a restored registry does not know. The agent still has those tenants'
+//! records, so the other isolation rules take the databases for known.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +15,14 @@ use reeve_database::isolation::{AllowedObjects, found};
 use reeve_database::{Error, Server};
 use reeve_domain::TenantId;
 use reeve_domain::backup::UNLISTED_QUERY_MAX;
+use reeve_domain::machine::frozen_text::ORPHANED_DATABASE;
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
-use reeve_proto::v1::GetAdmissionRequest;
+use reeve_proto::v1::{GetAdmissionRequest, GetAdmissionResponse};
 use tracing::debug;
 
 const REPLACED: &str = "SELECT datname::text FROM pg_database \
     WHERE datname ~ '^t_[0-9a-f]{12}_old_[0-9a-f]{16}$' AND left(datname, 14) = ANY ($1) AND oid IN {our_databases}";
+const EXISTING: &str = "SELECT datname::text FROM pg_database WHERE datname::text = ANY ($1)";
 /// This timeout is short, because the findings of the other isolation rules are not reported until the call to the
 /// registry ends.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +47,8 @@ pub(crate) async fn refuse_any(server: &Server, api: &Api, tenant: &TenantId) ->
 pub(crate) struct UnlistedCheck {
     /// The unlisted databases according to the registry's last answer.
     unlisted: BTreeSet<String>,
+    /// The tenants' databases that the registry does not know, according to its last answer.
+    unknown: BTreeSet<String>,
 }
 
 impl UnlistedCheck {
@@ -76,6 +83,29 @@ impl UnlistedCheck {
         };
         Ok(self.unlisted.iter().map(finding).collect())
     }
+
+    /// Checks whether the registry knows the databases of `closed`, which are tenants without HBA rules.
+    pub(crate) async fn check_closed(
+        &mut self,
+        server: &Server,
+        api: &Api,
+        closed: &[String],
+    ) -> Result<Vec<ObservedFinding>, Error> {
+        if closed.is_empty() {
+            self.unknown.clear();
+            return Ok(Vec::new());
+        }
+        let names: Vec<String> = sqlx::query_scalar(EXISTING).bind(closed).fetch_all(server).await?;
+        match unknown(api, &names).await {
+            Ok(unknown) => self.unknown = unknown,
+            Err(error) => debug!(%error, "the registry was not asked about closed databases"),
+        }
+        self.unknown.retain(|name| names.contains(name));
+        let finding = |name: &String| {
+            found(Rule::Unknown, TenantId::parse(name).ok(), format!("{ORPHANED_DATABASE}{name}"), "")
+        };
+        Ok(self.unknown.iter().map(finding).collect())
+    }
 }
 
 async fn replaced(server: &Server, tenants: &BTreeSet<TenantId>) -> Result<Vec<String>, Error> {
@@ -87,11 +117,25 @@ async fn replaced(server: &Server, tenants: &BTreeSet<TenantId>) -> Result<Vec<S
 async fn unlisted(api: &Api, replaced: &[String]) -> Result<BTreeSet<String>, Error> {
     let mut unlisted = BTreeSet::new();
     for names in replaced.chunks(UNLISTED_QUERY_MAX) {
-        let mut request = tonic::Request::new(GetAdmissionRequest { replaced_databases: names.to_vec() });
-        request.set_timeout(REGISTRY_TIMEOUT);
-        let answer = (api.agents().get_admission(request).await)
-            .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?;
-        unlisted.extend(answer.into_inner().unlisted_databases);
+        let request = GetAdmissionRequest { replaced_databases: names.to_vec(), ..Default::default() };
+        unlisted.extend(ask(api, request).await?.unlisted_databases);
     }
     Ok(unlisted)
+}
+
+async fn unknown(api: &Api, closed: &[String]) -> Result<BTreeSet<String>, Error> {
+    let mut unknown = BTreeSet::new();
+    for names in closed.chunks(UNLISTED_QUERY_MAX) {
+        let request = GetAdmissionRequest { closed_databases: names.to_vec(), ..Default::default() };
+        unknown.extend(ask(api, request).await?.unknown_databases);
+    }
+    Ok(unknown)
+}
+
+async fn ask(api: &Api, request: GetAdmissionRequest) -> Result<GetAdmissionResponse, Error> {
+    let mut request = tonic::Request::new(request);
+    request.set_timeout(REGISTRY_TIMEOUT);
+    let answer = (api.agents().get_admission(request).await)
+        .map_err(|status| Error::retry("REGISTRY", format!("GetAdmission: {}", status.message())))?;
+    Ok(answer.into_inner())
 }

@@ -67,6 +67,7 @@ pub const VERBS: &[Verb] = &[
     verb("tenant resume", Changes, ITEM),
     verb("tenant delete", Destroys, ITEM).aliases(&["rm", "remove"]).reason(),
     verb("tenant undelete", Changes, ITEM).reason(),
+    verb("tenant reclaim", Changes, ITEM).reason(),
     verb("tenant erase", Destroys, ITEM).reason(),
     verb("tenant erasure", Reads, ITEM),
     verb("tenant move", Changes, ITEM).reason(),

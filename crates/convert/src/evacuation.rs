@@ -1,11 +1,13 @@
 //! Converts an evacuation, which is the drain, upgrade or recovery of a group.
 
 use reeve_domain::State;
+use reeve_domain::backup::deleted::marker;
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{Goal, Status};
 use reeve_domain::machine::stored_text;
 use reeve_domain::relocation::evacuation::{Entry, Evacuation, Method, Plan, Progress};
 use reeve_domain::relocation::online::{self, plan};
+use reeve_domain::relocation::unknown_databases;
 use reeve_domain::relocation::upgrade::Check;
 use reeve_domain::values::Name;
 
@@ -60,11 +62,25 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
             .collect(),
         checks: from.checks.iter().map(check).collect(),
         per_tenant_reason: from.why_not_server.clone().unwrap_or_default(),
-        unknown_databases: Vec::new(),
-        archive_listed: false,
+        unknown_databases: unknown(state, from),
+        archive_listed: unknown_databases::is_listed(from),
         registry_restored: state.was_restored(),
         stuck_operation_id: stuck.map(|o| o.id.to_string()).unwrap_or_default(),
     }
+}
+
+fn unknown(state: &State, from: &Evacuation) -> Vec<v1::UnknownDatabase> {
+    let all = from.listing.iter().flat_map(|listing| &listing.unknown);
+    all.filter(|(id, _)| !state.tombstones.contains_key(*id))
+        .map(|(id, kept_on)| {
+            let elsewhere = state.tenant(id).ok().filter(|tenant| tenant.has_database());
+            v1::UnknownDatabase {
+                name: id.to_string(),
+                group: kept_on.as_ref().map(ToString::to_string).unwrap_or_default(),
+                slug: elsewhere.map(|tenant| tenant.slug.to_string()).unwrap_or_default(),
+            }
+        })
+        .collect()
 }
 
 /// The reasons why a tenant cannot be moved online, and how long an offline move would pause the tenant.
@@ -104,6 +120,18 @@ fn tenant(evacuation: &Evacuation, index: usize, from: &Entry, warnings: Vec<Str
         (Progress::Waiting, None) => (WireState::Waiting, "", String::new()),
         (Progress::Running, _) => (WireState::Running, "", String::new()),
         (Progress::Done, _) => (WireState::Done, "", String::new()),
+        (Progress::Deleted { is_erased: false }, _) => {
+            let next = format!("`reeve tenant undelete {}` restores its last backup", from.tenant);
+            (
+                WireState::Deleted,
+                marker::DELETED,
+                format!("it was deleted after the registry's backup; {next}"),
+            )
+        }
+        (Progress::Deleted { is_erased: true }, _) => {
+            let next = format!("`reeve tenant erase {}` records the erasure again", from.tenant);
+            (WireState::Deleted, marker::ERASED, format!("it was erased after the registry's backup; {next}"))
+        }
         (Progress::Refused(refusal), _) => {
             (WireState::Refused, error::reason_name(crate::reason(refusal)), refusal.to_string())
         }

@@ -65,8 +65,8 @@ pub use schema::{
     chunk_hashes_from_wire, push_from_wire, schema_channel, schema_summary, template_from_wire,
 };
 pub use tenant::{
-    DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, status_from_wire, tenant,
-    wanted_from_wire,
+    DISPLAY_NAME_BYTES_MAX, NewTenantSpec, allowlist_from_wire, class_from_wire, reclaimed_from_wire,
+    status_from_wire, tenant, wanted_from_wire,
 };
 
 use reeve_domain::Revision;

@@ -1,19 +1,23 @@
 //! Builds the input of a step from its operation's task, and reads the step's result.
 
+use std::collections::BTreeSet;
+
+use reeve_domain::backup::deleted::marker;
 use reeve_domain::backup::export::Export;
 use reeve_domain::backup::restore::differences::Accept;
-use reeve_domain::backup::restore::{Loaded, Restore, Source, differences};
+use reeve_domain::backup::restore::{Loaded, Purpose, Restore, Source, differences};
 use reeve_domain::backup::take::{Take, Taken};
 use reeve_domain::backup::wal_archive::deleted_tenants;
 use reeve_domain::backup::{self, BackupRef, deleted};
 use reeve_domain::machine::operation::{Goal, StepResult, Task};
 use reeve_domain::relocation::move_tenant::Move;
 use reeve_domain::relocation::online::slot_name;
+use reeve_domain::relocation::unknown_databases::{self, LISTED_MAX, Listed};
 use reeve_domain::relocation::whole_server::{self, ServerRestore};
 use reeve_domain::schema::migration::trial::Trial;
 use reeve_domain::tenant::erasure;
 use reeve_domain::tenant::maintenance::task::INVALID_INDEXES_MAX;
-use reeve_domain::{Operation, Stamp, State};
+use reeve_domain::{Operation, Stamp, State, TenantId};
 
 use crate::text::plain;
 use crate::{BadField, line, mask, migration, online, time, wal_archive};
@@ -29,6 +33,9 @@ const DIFFERENCE_CHARS_MAX: usize = 400;
 pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
     if let Some(input) = online::input(state, operation, goal) {
         return Some(input);
+    }
+    if goal == Goal::DropDatabase {
+        return mark_deletion(state, operation).map(Input::DropDatabase);
     }
     let staged = || backup::staged_database(&operation.tenant, &operation.id);
     let drop = |databases| Input::DropSideDatabase(v1::DropSideDatabase { databases });
@@ -100,6 +107,27 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
     })
 }
 
+fn mark_deletion(state: &State, operation: &Operation) -> Option<v1::MarkDeletion> {
+    let store = &marker::stores(state, operation).pop()?.name;
+    let copy = backup::store::copy::copy_of(state, store);
+    Some(v1::MarkDeletion {
+        store: store.to_string(),
+        store_has_backups: erasure::erase::has_backups(state, store),
+        store_has_archives: backup::wal_archive::has_archives(state, store),
+        copy_is_started: copy.is_some_and(|copy| erasure::erase::has_backups(state, &copy.name)),
+    })
+}
+
+/// A reclaim names its database on purpose, so only an erasure forbids it.
+fn check_deletion(state: &State, operation: &Operation, is_reclaim: bool) -> Option<v1::CheckDeletion> {
+    let tenant = state.tenant(&operation.tenant).ok()?;
+    Some(v1::CheckDeletion {
+        stores: marker::stores(state, operation).iter().map(|store| store.name.to_string()).collect(),
+        outdated_before: (!is_reclaim).then(|| time::timestamp(marker::outdated_before(state, tenant))),
+        allows_deleted: is_reclaim,
+    })
+}
+
 fn export_input(operation: &Operation, export: &Export) -> Input {
     let masked = v1::MaskedExport {
         transfer: Some(transfer(operation)),
@@ -115,7 +143,22 @@ fn export_input(operation: &Operation, export: &Export) -> Input {
 fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: Goal) -> Option<Input> {
     let staged = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
+    let is_reclaim = restore.purpose == Purpose::Reclaim;
     Some(match (&restore.source, goal) {
+        (_, Goal::CreateRoles) if matches!(restore.purpose, Purpose::Recover { .. } | Purpose::Reclaim) => {
+            let target = &state.tenants.get(&operation.tenant)?.placement.group;
+            let is_kept = unknown_databases::are_sought(state)
+                && unknown_databases::kept_on(state, &operation.tenant) == Some(target);
+            Input::CreateRoles(v1::PrepareRecovery {
+                deletion: check_deletion(state, operation, is_reclaim),
+                keeps_existing: is_reclaim || is_kept,
+            })
+        }
+        (Source::Archive { archive, micros, .. }, Goal::ListArchive) => Input::ListArchive(v1::PointInTime {
+            archive: Some(wal_archive::archive_ref(archive)),
+            time: micros.map(time::from_micros),
+            or_end: false,
+        }),
         (Source::Archive { archive, micros, take, or_end }, Goal::TakeBackup) => {
             Input::TakeBackup(v1::TakeBackup {
                 point_in_time: Some(v1::PointInTime {
@@ -134,6 +177,8 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
         }
         (_, Goal::AdoptDatabase) => Input::AdoptDatabase(v1::AdoptDatabase {
             has_schema: state.tenants.get(&operation.tenant)?.schema.applied > 0,
+            deletion: check_deletion(state, operation, is_reclaim),
+            is_reclaim,
         }),
         (Source::Upload { schema_version }, Goal::LoadDatabase) => accepting(
             restore.accept_differences,
@@ -180,6 +225,14 @@ fn restore_server(state: &State, operation: &Operation, server: &ServerRestore) 
             or_end: false,
         }),
         tenant_ids: tenants.map(ToString::to_string).collect(),
+        keeps_unknown: state.was_restored(),
+        known_tenant_ids: match state.was_restored() {
+            true => {
+                unknown_databases::known(state, &server.archive).iter().map(ToString::to_string).collect()
+            }
+            false => Vec::new(),
+        },
+        lists_archive: unknown_databases::are_sought(state),
     }
 }
 
@@ -257,6 +310,13 @@ fn transfer(operation: &Operation) -> v1::Transfer {
     v1::Transfer { client: operation.actor.clone() }
 }
 
+fn tenant_ids(field: &str, ids: &[String]) -> Result<BTreeSet<TenantId>, BadField> {
+    if ids.len() > LISTED_MAX {
+        return Err(BadField::new(field, format!("at most {LISTED_MAX} are allowed")));
+    }
+    ids.iter().map(|id| TenantId::parse(id).map_err(|error| BadField::new(field, error))).collect()
+}
+
 /// Reads a step's result.
 pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadField> {
     Ok(match wire {
@@ -271,6 +331,15 @@ pub(super) fn result(wire: v1::step_report::Result) -> Result<StepResult, BadFie
                 schema_version: taken.schema_version,
                 slot_lsn: taken.slot_lsn,
                 in_copy: taken.in_copy,
+            })
+        }
+        v1::step_report::Result::ArchiveListed(listed) => {
+            let micros = listed.data_time.as_ref().and_then(time::micros);
+            let micros = micros.ok_or_else(|| BadField::new("archive_listed.data_time", "is required"))?;
+            StepResult::ArchiveListed(Listed {
+                data_time: Stamp(micros.unsigned_abs() / 1_000),
+                databases: tenant_ids("archive_listed.databases", &listed.databases)?,
+                leftovers: tenant_ids("archive_listed.leftovers", &listed.leftovers)?,
             })
         }
         v1::step_report::Result::InvalidIndexes(invalid) => {

@@ -216,6 +216,46 @@ pub fn wanted_from_wire(wire: &v1::CreateTenantRequest) -> Result<NewTenantSpec,
     })
 }
 
+/// Reads and validates a request to reclaim a tenant. The caller must put the home region at the start of `regions`.
+pub fn reclaimed_from_wire(wire: &v1::ReclaimTenantRequest) -> Result<NewTenantSpec, BadField> {
+    let slug = Slug::parse(&wire.slug).map_err(|e| BadField::new("slug", e))?;
+    let got = wire.allowed_regions.len();
+    if got > REGIONS_MAX {
+        return Err(BadField::new(
+            "allowed_regions",
+            format!("has {got}; at most {REGIONS_MAX} are allowed"),
+        ));
+    }
+    let mut regions = Vec::new();
+    for (i, region) in wire.allowed_regions.iter().enumerate() {
+        let region = Name::parse(region).map_err(|e| BadField::new(format!("allowed_regions[{i}]"), e))?;
+        if !regions.contains(&region) {
+            regions.push(region);
+        }
+    }
+    Ok(NewTenantSpec {
+        display_name: slug.to_string(),
+        slug,
+        regions,
+        class: Class::Shared,
+        claims: claims_from_wire("claims", &wire.claims)?,
+        channel: Name::parse(&wire.channel).map_err(|e| BadField::new("channel", e))?,
+        target: 0,
+        allowlist: allowlist_from_wire(&wire.allowlist_cidrs)?,
+        connections_max: CONNECTIONS_DEFAULT,
+        settings: BTreeMap::new(),
+        labels: BTreeMap::new(),
+        scheduling: SchedulingOptions::default(),
+        database_settings: Default::default(),
+        encrypted: false,
+        zone: None,
+        locale: match wire.locale.as_str() {
+            "" => None,
+            text => Some(reeve_domain::tenant::locale::parse(text).map_err(|e| BadField::new("locale", e))?),
+        },
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use prost_types::value::Kind;

@@ -10,6 +10,16 @@ pub enum Outcome {
     AlreadyTrue(Proof),
 }
 
+impl Outcome {
+    /// See [`Proof::with_warnings`].
+    pub fn with_warnings(self, warnings: &[String]) -> Outcome {
+        match self {
+            Outcome::Done(proof) => Outcome::Done(proof.with_warnings(warnings)),
+            Outcome::AlreadyTrue(proof) => Outcome::AlreadyTrue(proof.with_warnings(warnings)),
+        }
+    }
+}
+
 /// A readable account of what a step checked, changed and verified.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proof {

@@ -10,7 +10,8 @@ use reeve_domain::machine::operation::Goal;
 use super::Hosting;
 
 /// The steps that restore a whole server from its WAL archive.
-const FROM_WAL_ARCHIVE: [Goal; 3] = [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase];
+const FROM_WAL_ARCHIVE: [Goal; 4] =
+    [Goal::RestoreServer, Goal::ReplaceServer, Goal::AdoptDatabase, Goal::ListArchive];
 const OWN_CAPABILITIES: [&str; 3] =
     [reports::CAPABILITY, integrity::CAPABILITY, replication::lease::CAPABILITY];
 

@@ -1,17 +1,20 @@
-//! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server.
+//! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server, or
+//! are reclaimed.
 
 use reeve_database::Error;
 use reeve_database::backup::unlogged;
 use reeve_database::identifiers::{Ident, literal};
 use reeve_database::provision::{self, READY};
 use reeve_database::roles::migrator;
+use reeve_database::schema::ledger::Ledger;
 use reeve_database::scram::verifier;
 use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_proto::v1::step_order::Input;
 use reeve_proto::v1::{DatabaseLoaded, step_report};
+use sqlx::PgConnection;
 
-use super::{Context, database, relocate, roles};
+use super::{Context, database, deletion_marker, hba, migrate, relocate, roles};
 
 /// Lists the collations whose version on this host differs from the version that the catalog records. Checks the
 /// database's default collation, and every collation that an index uses.
@@ -30,8 +33,13 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if let Some(pitr) = context.backups.and_then(|services| services.pitr.as_ref()) {
         pitr.note_adopted(tenant);
     }
-    let absent =
-        || Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no complete database of this tenant");
+    let mut warnings = deletion_marker::check(context, order.deletion.as_ref()).await?;
+    let absent = || match order.is_reclaim {
+        true => {
+            Error::permanent("DATABASE_MISSING", "this group's server has no complete database of that name")
+        }
+        false => Error::permanent(NOT_IN_ARCHIVE, "the WAL archive has no complete database of this tenant"),
+    };
     if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
@@ -44,16 +52,33 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     }
     let mut session = reeve_database::backup::dump_session(hosting.server(), tenant.as_str()).await?;
     let changed: Option<String> = sqlx::query_scalar(CHANGED_COLLATIONS).fetch_optional(&mut session).await?;
-    let warnings = unlogged::warnings(&mut session).await?;
+    let mut loaded = DatabaseLoaded { schema_version, schema_checksum, ..DatabaseLoaded::default() };
+    if !order.is_reclaim {
+        warnings.extend(unlogged::warnings(&mut session).await?);
+    } else if let Err(error) = find_versions(context, &mut session, &mut loaded).await {
+        // Only warn, because the operator must be able to reach the data without the migration files.
+        warnings.push(format!(
+            "the database does not fit channel {}; push the missing migrations, or run `reeve tenant set-channel`: \
+             {error}",
+            context.tenant.channel
+        ));
+    }
     drop(session);
     if let Some(collation) = changed {
+        let next = match order.is_reclaim {
+            true => "run REINDEX and REFRESH COLLATION VERSION in `reeve-agent psql`, then reclaim it again",
+            false => "run the recovery again, which reloads this tenant and rebuilds the indexes",
+        };
         let why = format!(
-            "{collation} has a different version on this host, so its indexes may give wrong results; run the recovery \
-             again, which reloads this tenant and rebuilds the indexes"
+            "{collation} has a different version on this host, so its indexes may give wrong results; {next}"
         );
         return Err(Error::permanent("COLLATION_CHANGED", why));
     }
 
+    if order.is_reclaim {
+        // On a server that was never lost, the former passwords still work.
+        hba::close(context).await?;
+    }
     // A move or a migration may have been running when the archive ended. Undo any temporary state that it left.
     relocate::unfreeze(context).await?;
     hosting.reopen_after_move(tenant).await?;
@@ -64,17 +89,27 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     let role = Ident::role(tenant, ending).quoted();
     let enable = format!("ALTER ROLE {role} LOGIN PASSWORD {}", literal(&verifier));
     hosting.server().in_one_transaction("postgres", &[enable]).await?;
+    let summary = format!(
+        "the restored database is at schema version {}; only the password in force logs in",
+        loaded.schema_version
+    );
     Ok(Outcome::Done(Proof {
-        result: Some(step_report::Result::DatabaseLoaded(DatabaseLoaded {
-            schema_version,
-            schema_checksum,
-            ..DatabaseLoaded::default()
-        })),
-        ..Proof::of(format!(
-            "the restored database is at schema version {schema_version}; only the password in force logs in"
-        ))
-        .with_warnings(&warnings)
+        result: Some(step_report::Result::DatabaseLoaded(loaded)),
+        ..Proof::of(summary).with_warnings(&warnings)
     }))
+}
+
+/// Looks up the database's applied migrations in the tenant's channel.
+async fn find_versions(
+    context: &Context<'_>,
+    session: &mut PgConnection,
+    loaded: &mut DatabaseLoaded,
+) -> Result<(), Error> {
+    let channel = migrate::channel(context).await?;
+    let versions = Ledger::read_existing(session).await?.versions(&channel.versions)?;
+    loaded.schema_version = versions.version();
+    loaded.later_versions = versions.later();
+    Ok(())
 }
 
 /// Drops the database and the roles. That loses nothing, since the WAL archive still has the data.

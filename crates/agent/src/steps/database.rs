@@ -4,8 +4,9 @@ use reeve_database::backup::side::SideDatabase;
 use reeve_database::provision::{self, READY};
 use reeve_host::outcome::{Outcome, Proof, StepResult};
 use reeve_host::stream_cleanup;
+use reeve_proto::v1::step_order::Input;
 
-use super::Context;
+use super::{Context, deletion_marker};
 
 /// Creates the database, revokes all privileges from PUBLIC, and grants the tenant what it needs.
 pub(crate) async fn create(context: &Context<'_>) -> StepResult {
@@ -21,6 +22,16 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     let warnings = provision::create_database(hosting.server(), tenant, hosting.has_standbys()).await?;
     let proof = Proof::of("database: created, closed to PUBLIC, default privileges set");
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
+}
+
+/// The step `drop_database`. A deletion writes its marker first, so that the marker exists whenever the WAL archive
+/// shows the drop.
+pub(super) async fn mark_and_drop(context: &Context<'_>) -> StepResult {
+    let warnings = match context.input {
+        Some(Input::DropDatabase(order)) => deletion_marker::write(context, order).await,
+        _ => Vec::new(),
+    };
+    Ok(drop(context).await?.with_warnings(&warnings))
 }
 
 /// Drops the database and its side databases, and terminates their sessions.

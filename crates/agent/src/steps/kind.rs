@@ -196,11 +196,11 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::LoadDatabase => (Operation, NoProgress, Primary, true, Read),
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
-        Goal::RestoreServer => (Operation, NoProgress, Primary, false, Unused),
+        Goal::RestoreServer | Goal::ListArchive => (Operation, NoProgress, Primary, false, Unused),
         // This step briefly closes the server, which ends `Mode::Primary`. With `Primary` here, it would cancel itself.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
-        Goal::AdoptDatabase => (Tenant, Total, Primary, true, Unused),
+        Goal::AdoptDatabase => (Tenant, Total, Primary, true, Read),
         Goal::PlanMove => (Operation, NoProgress, Primary, false, Unused),
         // The tenant stays in use during these steps, which can take days if the switch is manual. They do not take
         // the tenant's lock, so that its isolation checks can continue.

@@ -11,6 +11,7 @@ mod adopt;
 pub(crate) mod backup;
 mod change_schema;
 mod database;
+mod deletion_marker;
 mod drift;
 mod erase;
 mod escape_probe;
@@ -105,7 +106,7 @@ pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSe
 /// Makes a step's goal true. Each future is boxed, so that the optimizer does not merge all steps into one function.
 pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
-        Goal::CreateRoles => Box::pin(roles::create(context)),
+        Goal::CreateRoles => Box::pin(roles::check_and_create(context)),
         Goal::CreateDatabase => Box::pin(database::create(context)),
         Goal::OpenDoors => Box::pin(hba::open(context)),
         Goal::Migrate => Box::pin(migrate::migrate(context)),
@@ -124,8 +125,8 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
         Goal::ConfirmFreeze => Box::pin(relocate::confirm_freeze(context)),
         Goal::RetireDatabase => Box::pin(relocate::retire(context)),
         Goal::AdoptDatabase => Box::pin(adopt::adopt(context)),
-        Goal::RestoreServer | Goal::ReplaceServer => Box::pin(backup::forward(context)),
-        Goal::DropDatabase => Box::pin(database::drop(context)),
+        Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => Box::pin(backup::forward(context)),
+        Goal::DropDatabase => Box::pin(database::mark_and_drop(context)),
         Goal::DropRoles => Box::pin(roles::drop(context)),
         Goal::ProveAbsence => Box::pin(absence::prove(context)),
         Goal::EraseTenant => Box::pin(erase::erase(context)),
@@ -156,7 +157,7 @@ pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepRe
 /// Undoes a step's changes.
 pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
-        Goal::CreateRoles => Box::pin(roles::drop(context)),
+        Goal::CreateRoles => Box::pin(roles::undo_create(context)),
         Goal::CreateDatabase => Box::pin(database::undo_create(context)),
         Goal::OpenDoors => Box::pin(hba::close(context)),
         Goal::CloseDoors => Box::pin(hba::reopen(context)),
@@ -177,7 +178,7 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }
-        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze => {
+        Goal::Migrate | Goal::Seed | Goal::Probe | Goal::Audit | Goal::ConfirmFreeze | Goal::ListArchive => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("nothing to undo")))))
         }
         Goal::ProveAbsence => Box::pin(absence::prove(context)),

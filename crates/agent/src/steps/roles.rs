@@ -1,13 +1,44 @@
 //! Creates and drops the tenant's roles, and records which of them may log in.
 
 use reeve_database::Error;
-use reeve_database::provision::tenant_roles;
+use reeve_database::provision::{self, tenant_roles};
 use reeve_database::scram::verifier;
 use reeve_domain::machine::operation::Goal;
 use reeve_host::outcome::{Outcome, Proof, StepResult};
+use reeve_proto::v1::step_order::Input;
 
-use super::Context;
+use super::{Context, deletion_marker};
 use crate::credentials::{CredentialSelector, CredentialSource};
+
+/// The step `create_roles`. It is the first step of a tenant's recovery, so it checks that the recovery may begin.
+pub(super) async fn check_and_create(context: &Context<'_>) -> StepResult {
+    let Some(Input::CreateRoles(order)) = context.input else {
+        return create(context).await;
+    };
+    if has_kept_database(context).await? {
+        let why = format!(
+            "this server already has a database {}, which may hold newer data; reclaim it where it is, or save its \
+             rows and drop it, or recover the tenant on another group",
+            context.tenant.id
+        );
+        return Err(Error::permanent("DATABASE_EXISTS", why));
+    }
+    let warnings = deletion_marker::check(context, order.deletion.as_ref()).await?;
+    Ok(create(context).await?.with_warnings(&warnings))
+}
+
+pub(super) async fn undo_create(context: &Context<'_>) -> StepResult {
+    match has_kept_database(context).await? {
+        true => Ok(Outcome::AlreadyTrue(Proof::of("roles: they belong to a database that was here before"))),
+        false => drop(context).await,
+    }
+}
+
+/// Whether the tenant has a database here that the operation did not create and must not touch.
+async fn has_kept_database(context: &Context<'_>) -> Result<bool, Error> {
+    let keeps_existing = matches!(context.input, Some(Input::CreateRoles(order)) if order.keeps_existing);
+    Ok(keeps_existing && provision::exists(context.hosting.server(), &context.tenant.id).await?)
+}
 
 pub(super) async fn create(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);

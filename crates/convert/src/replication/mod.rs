@@ -219,6 +219,7 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
         fenced: group.fenced,
         tenants: tenants.collect(),
         unlisted_databases: Vec::new(),
+        unknown_databases: Vec::new(),
     }
 }
 

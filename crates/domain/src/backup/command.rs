@@ -55,6 +55,7 @@ pub enum Command {
     PlanMove(move_tenant::Start),
     Switch(switch::Request),
     SetMoveHold(switch::SetHold),
+    Reclaim(Box<restore::reclaim::Reclaim>),
 }
 
 impl Command {
@@ -87,6 +88,7 @@ impl Command {
             Command::ExportMasked(order) => export::start_masked(state, at, actor, *order),
             Command::DraftMaskRules(order) => export::start_draft(state, at, actor, order),
             Command::Undelete(order) => deleted::undelete(state, at, actor, *order),
+            Command::Reclaim(order) => restore::reclaim::start(state, at, actor, *order),
             Command::Import(order) => restore::import(state, at, actor, *order),
             Command::Recover(order) => restore::recover(state, at, actor, order, None),
             Command::Evacuate(order) => evacuation::start(state, at, actor, order),
@@ -195,6 +197,9 @@ impl Command {
                 Description::new(RELEASE_0_1, "tenant.undelete", on_fleet(CreateTenant), Effect::Copies(&order.tenant, None))
                     .accepting(order.accept_differences)
                     .detail(move || detail::of_undelete(&order.tenant)),
+            Command::Reclaim(order) =>
+                Description::new(RELEASE_0_4, "tenant.reclaim", on_fleet(CreateTenant), Effect::Creates(&order.create))
+                    .detail(move || format!("{} from group {}", order.create.slug, order.group)),
             Command::Import(order) =>
                 Description::new(RELEASE_0_1, "tenant.import", on_fleet(CreateTenant), Effect::Creates(&order.create))
                     .accepting(order.accept_differences)

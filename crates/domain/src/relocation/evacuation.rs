@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::online::Options;
 use super::trial;
+use super::unknown_databases::{self, Listing};
 use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
+use crate::backup::deleted::marker;
 use crate::backup::restore::differences::Accept;
 use crate::backup::restore::{self, Source};
 use crate::backup::{self, RESOURCE_PREFIX};
@@ -90,6 +92,9 @@ pub struct Evacuation {
     /// How its tenants are moved. `None`: offline, as before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
+    /// Set once a recovery has compared the WAL archive with a restored registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing: Option<Listing>,
 }
 
 /// One tenant of an evacuation.
@@ -122,6 +127,10 @@ pub enum Progress {
         is_undone: bool,
         reason: String,
         detail: String,
+    },
+    /// The tenant had been deleted after the registry's backup, and the registry has now deleted it too.
+    Deleted {
+        is_erased: bool,
     },
 }
 
@@ -194,6 +203,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         why_not_server: None,
         stopped: None,
         options: order.options,
+        listing: None,
         checks: match &order.plan {
             Plan::Upgrade(upgrade) => upgrade.check(state, group)?,
             Plan::Drain { .. } | Plan::Recover(_) => Vec::new(),
@@ -205,6 +215,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
             let why = format!("is not fenced; if it is lost, run `reeve group fence {}`", group.name);
             return Err(Refusal::field("group", why));
         }
+        // A repeated recovery must still name the unknown databases, even if it has no tenants left to recover.
+        evacuation.listing = state.evacuations.get(&order.group).and_then(|former| former.listing.clone());
         whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
     }
     if matches!(&order.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
@@ -317,6 +329,17 @@ fn remove_from_state(state: &mut State, group: &Name) -> Result<Evacuation, Refu
     let evacuation = get(state, group)?.clone();
     state.evacuations.remove(group);
     Ok(evacuation)
+}
+
+/// The status of a tenant whose recovery has failed because the tenant had been deleted.
+fn as_deleted(state: &State, tenant: &TenantId, outcome: &Progress) -> Option<Progress> {
+    let Progress::Failed { is_undone: true, reason, .. } = outcome else {
+        return None;
+    };
+    let is_deleted = unknown_databases::are_sought(state)
+        && state.tombstones.contains_key(tenant)
+        && [marker::DELETED, marker::ERASED, NOT_IN_ARCHIVE].contains(&reason.as_str());
+    is_deleted.then_some(Progress::Deleted { is_erased: reason == marker::ERASED })
 }
 
 fn changed(group: &Name) -> Change {
@@ -472,8 +495,12 @@ impl Evacuation {
                 entry.update_from(operation);
             }
             let is_absent = matches!(&outcome, Progress::Failed { is_undone: true, reason, .. } if reason == NOT_IN_ARCHIVE);
-            entry.progress = outcome;
-            if is_absent && is_to_end_of_archive && backup::find(state, &entry.tenant, None).is_ok() {
+            entry.progress = as_deleted(state, &entry.tenant, &outcome).unwrap_or(outcome);
+            if is_absent
+                && !matches!(entry.progress, Progress::Deleted { .. })
+                && is_to_end_of_archive
+                && backup::find(state, &entry.tenant, None).is_ok()
+            {
                 (entry.method, entry.progress) = (Method::Backup, Progress::Waiting);
             }
         }

@@ -11,5 +11,6 @@ pub mod move_tenant;
 pub mod online;
 pub mod rebalance;
 pub(crate) mod trial;
+pub mod unknown_databases;
 pub mod upgrade;
 pub mod whole_server;

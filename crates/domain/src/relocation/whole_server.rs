@@ -21,6 +21,10 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
+/// The steps that make a database that is already on the server a tenant's database.
+pub(crate) const ADOPTION: [Goal; 5] =
+    [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Probe, Goal::Audit, Goal::Activate];
+
 /// The restore of a lost group's server on another group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,15 +41,16 @@ impl ServerRestore {
     /// The steps of one tenant's recovery.
     pub(crate) fn goals(&self) -> Vec<Goal> {
         let first = [Goal::RestoreServer, Goal::ReplaceServer].into_iter();
-        let each = [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Probe, Goal::Audit, Goal::Activate];
-        first.filter(|_| self.data_time.is_none()).chain(each).collect()
+        first.filter(|_| self.data_time.is_none()).chain(ADOPTION).collect()
     }
 
     /// Records that the target group is now running the restored server.
     pub(crate) fn replaced(&mut self, state: &mut State, data_time: Stamp) {
         self.data_time = Some(data_time);
         if let Some(evacuation) = state.evacuations.get_mut(&self.archive.group) {
-            Arc::make_mut(evacuation).server = Some(self.clone());
+            let evacuation = Arc::make_mut(evacuation);
+            evacuation.server = Some(self.clone());
+            super::unknown_databases::mark_kept(evacuation);
         }
     }
 }
@@ -187,7 +192,7 @@ fn tenants_archive_at(state: &State, tenant: &Tenant, micros: i64) -> Result<Arc
 
 /// Finds the group's archive that covers the given time. Agents report the end of an archive only periodically, so the
 /// archive of a lost group may extend past the last reported end.
-fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Refusal> {
+pub(crate) fn archive_at(state: &State, group: &Name, micros: i64) -> Result<ArchiveRef, Refusal> {
     let mut ranges: Vec<(&ArchiveRef, Range, u64)> = Vec::new();
     for archive in wal_archive::of(state, group) {
         for (index, range) in archive.ranges().iter().enumerate() {

@@ -295,6 +295,16 @@ pub(crate) fn reserve(
         fallback.and_then(|region| group::place(state, region, &order).ok()).ok_or(refusal)
     });
     let group = placed?.name.clone();
+    insert(state, at, order, group)
+}
+
+/// Like [`reserve`], for a database whose group is already decided.
+pub(crate) fn reserve_on(state: &mut State, at: Stamp, order: Create, group: Name) -> Result<(), Refusal> {
+    check(state, &order)?;
+    insert(state, at, order, group)
+}
+
+fn insert(state: &mut State, at: Stamp, order: Create, group: Name) -> Result<(), Refusal> {
     if !order.database_settings.is_empty() {
         state.database_settings.insert(order.id.clone(), order.database_settings);
     }
@@ -325,7 +335,7 @@ pub(crate) fn reserve(
         regions: order.regions,
         class: order.class,
         claims: claims.into(),
-        placement: Placement { group: group.clone(), number: PlacementNumber(1) },
+        placement: Placement { group, number: PlacementNumber(1) },
         schema: Schema { channel: order.channel, target: order.target, applied: 0, checksum: String::new() },
         allowlist: order.allowlist,
         connections_max: order.connections_max,

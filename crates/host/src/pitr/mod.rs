@@ -12,6 +12,7 @@ mod clock;
 mod config;
 mod continuity;
 mod copy;
+mod databases;
 mod keep;
 mod listing;
 mod pgbackrest;

@@ -2,7 +2,7 @@
 //! lost group.
 //!
 //! ```text
-//! scratch server ─► logins disabled, other databases dropped ─► shut down ─► `restored` ─► the data directory
+//! scratch server ─► logins disabled, unneeded databases dropped ─► shut down ─► `restored` ─► the data directory
 //! ```
 
 use std::collections::BTreeSet;
@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::databases::Tenants;
 use super::recover::Reached;
 use super::replace::{replace_data_dir, start_replaced};
 use super::{Pitr, scratch, unsupported, wal};
@@ -35,6 +36,8 @@ use crate::outcome::{Outcome, Proof, StepResult};
 /// A file in a restored data directory. It holds a format version, the restore's id, the time that replay reached, and
 /// one line per warning.
 const MARKER: &str = "reeve_restored";
+/// A file in a restored data directory. It lists the tenants that the archive had, before any database was dropped.
+const TENANTS_FILE: &str = "reeve_restored_tenants";
 /// How long the isolation check skips the restored databases that still wait for `adopt_database`. Each adoption
 /// restarts this timeout.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -61,7 +64,10 @@ impl Pitr {
         let (host, restored) = (&self.host, restored_dir(&self.host));
         if let Some(reached) = reached(&restored, order) {
             let proof = Proof::of("the server is restored").with_warnings(&reached.warnings);
-            return Ok(Outcome::AlreadyTrue(proof));
+            let saved = std::fs::read_to_string(restored.join(TENANTS_FILE)).unwrap_or_default();
+            let found = Tenants::from_text(&saved).filter(|_| order.lists_archive);
+            let result = found.map(|found| found.into_result(reached.time));
+            return Ok(Outcome::AlreadyTrue(Proof { result, ..proof }));
         }
         check_replaceable(host).await?;
         scratch::remove(&restored).await?;
@@ -72,18 +78,21 @@ impl Pitr {
             return Err(unsupported("the lost server has a tablespace; recover it with --logical"));
         }
         progress.begin("removing unneeded databases and roles", 0, "");
-        let dropped = keep_only(&recovered.server, &order.tenant_ids, progress).await?;
+        let found = Tenants::of(&recovered.server).await?;
+        let dropped = keep_only(&recovered.server, &to_keep(order, &found), progress).await?;
         progress.begin("writing the server to disk", 0, "");
         recovered.slot.shut_down(host, progress).await?;
         let Reached { time, warnings } = &recovered.reached;
         let marker = format!("1 {} {time}\n{}", order.id, warnings.join("\n"));
+        host.installation().write_owned(&data_dir.join(TENANTS_FILE), found.to_text().as_bytes())?;
         host.installation().write_owned(&data_dir.join(MARKER), marker.as_bytes())?;
         rename(&data_dir, &restored)?;
         let summary = format!(
             "pgBackRest restored the server, and replay reached {}; {dropped} other databases dropped",
             clock::show(*time)
         );
-        Ok(Outcome::Done(Proof::of(summary).with_warnings(warnings)))
+        let result = order.lists_archive.then(|| found.into_result(*time));
+        Ok(Outcome::Done(Proof { result, ..Proof::of(summary).with_warnings(warnings) }))
     }
 
     pub async fn discard_restored_server(&self) -> StepResult {
@@ -187,6 +196,14 @@ async fn check_replaceable(host: &Host) -> Result<(), Error> {
     ))
 }
 
+/// The tenants whose databases stay on the restored server: the recovered tenants, and those that the registry does
+/// not know.
+fn to_keep(order: &RestoreServer, found: &Tenants) -> Vec<String> {
+    let known: BTreeSet<&String> = order.known_tenant_ids.iter().collect();
+    let unknown = found.databases.iter().filter(|id| order.keeps_unknown && !known.contains(id));
+    order.tenant_ids.iter().chain(unknown).cloned().collect()
+}
+
 /// Disables all tenants' logins, and drops other tenants' databases and roles. Returns the number of dropped databases.
 ///
 /// This is needed because the archive may be out of date. Since it was written, a tenant may have been deleted, moved
@@ -216,4 +233,23 @@ async fn keep_only(server: &Server, tenants: &[String], progress: &Progress) -> 
 async fn execute(session: &mut PgConnection, statement: String) -> Result<(), Error> {
     sqlx::raw_sql(AssertSqlSafe(statement)).execute(session).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_database_is_kept_only_for_a_restored_registry() {
+        let ids = |all: &[&str]| -> Vec<String> { all.iter().map(|id| (*id).to_owned()).collect() };
+        let found = Tenants { databases: ids(&["recovered", "deleted", "new"]), leftovers: ids(&["moved"]) };
+        let mut order = RestoreServer {
+            tenant_ids: ids(&["recovered"]),
+            known_tenant_ids: ids(&["recovered", "deleted"]),
+            ..RestoreServer::default()
+        };
+        assert_eq!(to_keep(&order, &found), ["recovered"]);
+        order.keeps_unknown = true;
+        assert_eq!(to_keep(&order, &found), ["recovered", "new"]);
+    }
 }

@@ -17,7 +17,16 @@ const VERSION_FIRST: u64 = 1;
 
 /// Builds the create command, with all ids and secrets generated in advance.
 pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Create, Status> {
-    let identity = identity(authority)?;
+    tenant_with_id(authority, wanted, TenantId::from_random(rand::random()))
+}
+
+/// Like [`tenant`], for a tenant whose database already exists.
+pub(super) fn tenant_with_id(
+    authority: &Authority,
+    wanted: NewTenantSpec,
+    id: TenantId,
+) -> Result<Create, Status> {
+    let identity = identity_of(authority, id)?;
     Ok(Create {
         id: identity.id,
         operation: identity.operation,
@@ -45,7 +54,10 @@ pub(super) fn tenant(authority: &Authority, wanted: NewTenantSpec) -> Result<Cre
 
 /// The ids and secrets of a new tenant.
 pub(super) fn identity(authority: &Authority) -> Result<Identity, Status> {
-    let id = TenantId::from_random(rand::random());
+    identity_of(authority, TenantId::from_random(rand::random()))
+}
+
+fn identity_of(authority: &Authority, id: TenantId) -> Result<Identity, Status> {
     let audit_key = authority.new_key_sealed(&format!("audit_key/{id}"));
     Ok(Identity {
         operation: OperationId::from_random(rand::random()),

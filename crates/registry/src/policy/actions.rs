@@ -285,6 +285,7 @@ fn row(rpc: Rpc) -> Row {
             Row::new(DeleteTenant, "tenant.recover", &[CHANGE, DESTROY], "recover {} from backups"),
         Rpc::BackupCloneTenant => Row::new(CreateTenant, "tenant.clone", &[CHANGE, DATA], "copy {}"),
         Rpc::BackupUndeleteTenant => change(CreateTenant, "tenant.undelete", "undelete {}"),
+        Rpc::BackupReclaimTenant => change(CreateTenant, "tenant.reclaim", "reclaim {}"),
         Rpc::BackupExportTenant =>
             Row::new(ExportTenant, "tenant.export", &[CHANGE, DATA], "export the data of {}"),
         Rpc::BackupMoveTenant => change(ChangeTenant, "tenant.move", "move {}"),

@@ -67,7 +67,7 @@ pub async fn delete_ring(store: &Store, wal_key: u64) -> Result<(), StoreError> 
     delete_object(store, store.path(&ring_name(wal_key))).await
 }
 
-async fn put(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
+pub(super) async fn put(store: &Store, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
     let path = store.path(name);
     store.objects().put(&path, bytes.into()).await.map(drop).map_err(failed)
 }

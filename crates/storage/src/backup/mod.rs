@@ -1,16 +1,18 @@
 //! The format of tenants' backups in a store.
 //!
 //! ```text
+//! deleted/TENANT                            when the tenant was deleted or erased; not encrypted
 //! keys/wal-NUMBER                           the encrypted key ring, for the WAL archives of one key
 //! tenants/TENANT/key                        the tenant's key, encrypted under the root key
 //! tenants/TENANT/BACKUP/ATTEMPT/00000000    8 MiB of the dump, compressed with zstd and then encrypted
 //! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
 //! ```
-//! Every object is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
+//! Every object of a backup is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
 //! is changed, truncated, moved or missing is detected.
 
 pub mod clock;
 mod copy;
+pub mod deletion;
 mod key;
 mod manifest;
 mod parts;

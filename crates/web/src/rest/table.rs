@@ -57,6 +57,7 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (BackupDiscardReplaced, "DELETE /v1/tenants/{tenant}/replaced-databases"),
     (BackupCloneTenant, "POST /v1/tenants/{tenant}/clone"),
     (BackupUndeleteTenant, "POST /v1/tenants/{tenant}/undelete"),
+    (BackupReclaimTenant, "POST /v1/databases/{database}/reclaim"),
     (BackupRecoverTenant, "POST /v1/tenants/{tenant}/recover"),
     (BackupMoveTenant, "POST /v1/tenants/{tenant}/move"),
     (BackupSwitchTenant, "POST /v1/tenants/{tenant}/switch"),

@@ -125,6 +125,7 @@ fn report() -> RpcSpec {
             ("report.schema_changed.*", ANY),
             ("report.drift_checked.*", ANY),
             ("report.server_replaced.*", ANY),
+            ("report.archive_listed.*", ANY),
             ("report.move_planned.*", ANY),
             ("report.changes_published.*", ANY),
             ("report.invalid_indexes.*", ANY),

@@ -23,6 +23,30 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         Reason::StoreNotFound,
         vec![("store", NEVER), ("force", ANY)],
     ));
+    specs.push(change(
+        "BackupService/ReclaimTenant",
+        json!({
+            "database": "t_0123456789ab", "slug": "da-nang", "channel": "ehr", "allowedRegions": ["vn"],
+            "claims": [{"kind": "KIND_DOMAIN", "key": "da-nang.example"}], "allowlistCidrs": ["10.0.0.0/8"],
+        }),
+        Reason::TenantNotFound,
+        vec![
+            ("database", NEVER),
+            ("slug", NEVER),
+            ("channel", NEVER),
+            ("claims", FieldKind::Many(63)),
+            ("claims[].kind", FieldKind::Enum(false)),
+            ("claims[].key", FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b")),
+            ("allowed_regions", FieldKind::Many(64)),
+            ("allowed_regions[]", NEVER),
+            ("allowlist_cidrs", FieldKind::Many(256)),
+            ("allowlist_cidrs[]", NEVER),
+            ("locale", FieldKind::OnlyBad(&FieldKind::Text(|text| ["", "ABC"].contains(&text)))),
+            ("group", EMPTY_OR_NOT),
+            ("accept_differences", ANY),
+            ("accept_row_differences", ANY),
+        ],
+    ));
     specs.push(RpcSpec {
         call: "BackupService/GetStoreCheck",
         who: Caller::Admin,

@@ -5,9 +5,10 @@ use reeve_database::progress::Progress;
 use reeve_domain::TenantId;
 use reeve_host::store;
 use reeve_proto::v1::StoreToErase;
-use reeve_storage::backup::{check_mounted, delete_folder, folders};
+use reeve_storage::backup::{check_mounted, delete_folder, deletion, folders};
 
 use super::Services;
+use crate::steps::deletion_marker;
 use crate::stores::access;
 
 /// Erases the tenants `ids` from one store. Returns a line for the step's proof.
@@ -38,6 +39,7 @@ pub(crate) async fn from_store(
             let why = format!("{left} objects are still listed below {folder}");
             return Err(Error::retry("BACKUP_STORE", why));
         }
+        deletion::write(&store, id.as_str(), deletion_marker::now(true)).await?;
     }
     Ok(format!("store {}: {count} backups deleted; no key or other object is left", order.name))
 }

@@ -74,6 +74,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
         Some(Input::ExportDatabase(order)) => transfer::export(services, context, order).await,
         Some(Input::ExportMasked(order)) => masked_export::dump(services, context, order).await,
         Some(Input::DraftMaskRules(order)) => masked_export::draft(services, context, order).await,
+        Some(Input::ListArchive(point)) => services.pitr()?.list_archive(point, context.progress).await,
         Some(Input::RestoreServer(order)) => services.pitr()?.restore_server(order, context.progress).await,
         Some(Input::ReplaceServer(order)) => services.pitr()?.replace_server(order, context.progress).await,
         _ => Err(bad_order("it lacks the step's input")),

@@ -12,6 +12,7 @@ mod import;
 pub(crate) mod ls;
 mod migrate;
 pub(crate) mod moves;
+mod reclaim;
 pub(crate) mod set;
 mod set_channel;
 mod suspend;
@@ -60,6 +61,7 @@ enum Verb {
     Resume(suspend::Resume),
     Delete(delete::Delete),
     Undelete(delete::undelete::Undelete),
+    Reclaim(reclaim::Reclaim),
     Erase(delete::erase::Erase),
     Erasure(delete::erase::Erasure),
     Move(moves::Move),
@@ -113,6 +115,7 @@ pub async fn run(tenant: Tenant, session: &Session) -> Result<(), Failure> {
         Verb::Switch(args) => moves::switch::run(args, session).await,
         Verb::MoveBack(args) => moves::move_back::run(args, session).await,
         Verb::Undelete(args) => delete::undelete::run(args, session).await,
+        Verb::Reclaim(args) => reclaim::run(args, session).await,
         Verb::Hold(args) => delete::hold::run(args, true, session).await,
         Verb::Unhold(args) => delete::hold::run(args, false, session).await,
         Verb::Export(args) => export::run(args, session).await,

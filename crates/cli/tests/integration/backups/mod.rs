@@ -13,6 +13,7 @@ mod mask;
 mod mounts;
 mod point_in_time;
 mod reach;
+mod reclaim;
 mod registry;
 mod relocate;
 mod restore;

@@ -1,6 +1,7 @@
 //! Takes a tenant's final backup before deletion, keeps a record of the deleted tenant, and undeletes it.
 
 pub mod give_up;
+pub mod marker;
 
 use std::collections::BTreeMap;
 

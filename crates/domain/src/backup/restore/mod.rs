@@ -12,6 +12,7 @@
 //! there.
 
 pub mod differences;
+pub mod reclaim;
 pub mod window;
 
 use std::fmt;
@@ -19,7 +20,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use self::differences::Accept;
-use super::deleted::{self, Identity, Profile};
+use super::deleted::{self, Identity, Profile, marker};
 use super::take::Take;
 use super::wal_archive::ArchiveRef;
 use super::{Backup, BackupRef, KeptDatabase, policy, verify};
@@ -28,14 +29,15 @@ use crate::backup::wal_archive::deleted_tenants;
 use crate::group::external::features::{self, Feature};
 use crate::group::{self, encryption};
 use crate::ids::{BackupId, OperationId, Stamp, TenantId};
-use crate::machine::operation::task::{self, NewTask, Workflow};
+use crate::machine::operation::task::{self, NewTask, Next, Workflow};
 use crate::machine::operation::{
     self, Executor, Goal, Kind, Operation, SchedulingOptions, Status, StepResult, Task,
 };
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::online::{Online, Options, SwitchMode};
-use crate::relocation::whole_server::ServerRestore;
+use crate::relocation::unknown_databases;
+use crate::relocation::whole_server::{ADOPTION, ServerRestore};
 use crate::tenant::{self, Create, Tenant};
 use crate::values::{Name, Slug};
 
@@ -90,6 +92,8 @@ pub enum Source {
     Kept(KeptDatabase),
     /// The whole server of a lost group. It replaces the target group's server.
     Server(ServerRestore),
+    /// A database that is already on the tenant's server, under the tenant's id.
+    InPlace,
 }
 
 /// What the loaded database is for.
@@ -105,6 +109,8 @@ pub enum Purpose {
     /// It recovers a tenant from the lost group `from`. If the operation fails, the tenant is placed on `from` again,
     /// and its status is reset to `status`.
     Recover { from: Name, status: tenant::Status },
+    /// It becomes the database of a tenant that the registry did not know. See [`reclaim`].
+    Reclaim,
 }
 
 /// A restore in progress.
@@ -404,7 +410,7 @@ impl Source {
             Source::Archive { take, .. } => take.data_time,
             Source::Kept(kept) => Some(kept.replaced),
             Source::Server(server) => server.data_time,
-            Source::Upload { .. } => None,
+            Source::Upload { .. } | Source::InPlace => None,
         }
     }
 }
@@ -441,14 +447,15 @@ impl Restore {
             }
             Source::Backup { .. } | Source::Upload { .. } => &[Goal::LoadDatabase, Goal::SwapDatabase],
             Source::Kept(_) => &[Goal::SwapDatabase],
-            Source::Server(_) => &[],
+            Source::Server(_) | Source::InPlace => &[],
         };
         let before: &[Goal] = &[Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];
         let after: &[Goal] = &[Goal::DropSideDatabase, Goal::Probe, Goal::Audit, Goal::Activate];
         let (kind, goals) = match self.purpose {
             Purpose::Replace => (Kind::Restore, load.to_vec()),
             Purpose::NewTenant(_) | Purpose::Undelete(_) => (Kind::Onboard, [before, load, after].concat()),
-            Purpose::Recover { .. } => match &self.source {
+            Purpose::Recover { .. } | Purpose::Reclaim => match &self.source {
+                Source::InPlace => (Kind::Recover, ADOPTION.to_vec()),
                 Source::Server(server) => (Kind::Recover, server.goals()),
                 _ => (Kind::Recover, [before, load, after].concat()),
             },
@@ -578,6 +585,10 @@ impl Restore {
                 });
                 state.set_status(tenant, at, *status)
             }
+            Purpose::Reclaim => {
+                unknown_databases::remove(state, tenant);
+                Ok(())
+            }
             Purpose::Replace | Purpose::NewTenant(_) => Ok(()),
         }
     }
@@ -626,7 +637,20 @@ impl Workflow for Restore {
             let Some(StepResult::DatabaseLoaded(loaded)) = result else {
                 return Err(task::missing_result());
             };
-            state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)
+            state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)?;
+            if self.purpose == Purpose::Reclaim {
+                let later = loaded.later_versions.iter().filter(|later| **later > loaded.schema_version);
+                state.migrations.set_later(&operation.tenant, later.copied().collect());
+            }
+            Ok(())
+        } else if operation.is_running(Goal::ListArchive) || operation.is_running(Goal::RestoreServer) {
+            // `restore_server` lists the archive only if its order asks for that, and only on a new enough agent.
+            if let (Purpose::Recover { from, .. }, Some(StepResult::ArchiveListed(listed))) =
+                (&self.purpose, &result)
+            {
+                unknown_databases::record(state, from, listed);
+            }
+            Ok(())
         } else if operation.is_running(Goal::ReplaceServer) {
             let (Source::Server(server), Some(StepResult::ServerReplaced(data_time))) =
                 (&mut self.source, result)
@@ -644,11 +668,44 @@ impl Workflow for Restore {
         }
     }
 
+    /// Adds the step `list_archive` to a tenant's recovery, while the group's recovery lacks a listing.
+    fn next(&self, state: &State, operation: &Operation) -> Next {
+        let (Purpose::Recover { from, .. }, Source::Archive { .. }) = (&self.purpose, &self.source) else {
+            return Next::Advance;
+        };
+        let primary = operation.group(state).ok().and_then(|group| group.primary_member());
+        if !(operation.is_running(Goal::OpenDoors)
+            && unknown_databases::needs_listing(state, from)
+            && primary.is_some_and(|primary| operation::supports(primary, Goal::ListArchive)))
+        {
+            return Next::Advance;
+        }
+        let rest = operation.steps.iter().skip(operation.cursor + 1);
+        let rest = rest.map(|step| (step.goal, step.executor.clone()));
+        Next::Replace(std::iter::once((Goal::ListArchive, Executor::Primary)).chain(rest).collect())
+    }
+
+    fn failure_warning(&self, operation: &Operation) -> Option<&'static str> {
+        operation.is_running(Goal::ListArchive).then_some("the WAL archive's databases could not be listed")
+    }
+
+    /// The undo of `adopt_database` drops the database, which may be a reclaimed tenant's only copy.
+    fn skips_undo(&self, goal: Goal) -> bool {
+        self.purpose == Purpose::Reclaim && goal == Goal::AdoptDatabase
+    }
+
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {
         state.masks.keys.remove(&operation.id);
         if let Source::Archive { take, .. } = &self.source {
             take.ended(state, at, operation);
         }
+        if self.purpose == Purpose::Reclaim {
+            if operation.status == Status::Undone {
+                reclaim::forget(state, at, &operation.tenant);
+            }
+            return;
+        }
+        let is_deleted = matches!(&self.purpose, Purpose::Recover { from, .. } if marker::is_confirmed(state, operation, from));
         let listed_under = match &self.purpose {
             Purpose::NewTenant(Some(tenant)) | Purpose::Undelete(tenant) => tenant,
             _ => &operation.tenant,
@@ -660,7 +717,10 @@ impl Workflow for Restore {
         }
         // A masked load proves nothing about the backup: the loaded rows are not compared with the backup, and the
         // masking rules alone may make the load fail.
-        if self.masking.is_none() && !matches!(self.source, Source::Upload { .. } | Source::Kept(_)) {
+        if !is_deleted
+            && self.masking.is_none()
+            && !matches!(self.source, Source::Upload { .. } | Source::Kept(_))
+        {
             // After an undelete, the backups have passed to the new tenant.
             let is_undeleted =
                 matches!((&self.purpose, operation.status), (Purpose::Undelete(_), Status::Done));
@@ -671,6 +731,9 @@ impl Workflow for Restore {
             // These calls cannot fail: the tenant exists, because the operation has locked it.
             let _ = state.set_placement(&operation.tenant, at, from);
             let _ = state.set_status(&operation.tenant, at, *status);
+        }
+        if is_deleted {
+            marker::delete_again(state, at, &operation.tenant, operation.reason == marker::ERASED);
         }
     }
 
@@ -688,7 +751,7 @@ impl Workflow for Restore {
         match &self.source {
             Source::Backup { backup, .. } => std::slice::from_ref(backup),
             Source::Archive { take, .. } => take.backups(),
-            Source::Upload { .. } | Source::Kept(_) | Source::Server(_) => &[],
+            Source::Upload { .. } | Source::Kept(_) | Source::Server(_) | Source::InPlace => &[],
         }
     }
 }

@@ -109,11 +109,13 @@ pub enum Goal {
     ReceiveChanges,
     /// The tenant's tables are vacuumed, analyzed or reindexed.
     Maintain,
+    /// The registry knows which tenant databases a lost group's WAL archive holds.
+    ListArchive,
 }
 
 impl Goal {
     /// Every goal.
-    pub const ALL: [Goal; 46] = [
+    pub const ALL: [Goal; 47] = [
         Goal::CreateRoles,
         Goal::CreateDatabase,
         Goal::OpenDoors,
@@ -160,6 +162,7 @@ impl Goal {
         Goal::FinishCopy,
         Goal::ReceiveChanges,
         Goal::Maintain,
+        Goal::ListArchive,
     ];
 
     /// The goal's name in the protocol and in the CLI's output.
@@ -211,6 +214,7 @@ impl Goal {
             Goal::FinishCopy => "finish_copy",
             Goal::ReceiveChanges => "receive_changes",
             Goal::Maintain => "maintain",
+            Goal::ListArchive => "list_archive",
         }
     }
 
@@ -277,7 +281,7 @@ impl Goal {
             Goal::TakeBackup | Goal::VerifyBackup | Goal::DeleteBackups => 600_000,
             Goal::LoadDatabase | Goal::DropSideDatabase | Goal::ExportDatabase => 600_000,
             Goal::CompareBackup | Goal::EraseTenant | Goal::Maintain => 600_000,
-            Goal::RestoreServer | Goal::ReplaceServer => 600_000,
+            Goal::RestoreServer | Goal::ReplaceServer | Goal::ListArchive => 600_000,
             Goal::PlanMove | Goal::PublishChanges | Goal::UnpublishChanges => 600_000,
             Goal::FollowChanges | Goal::FinishCopy | Goal::ReceiveChanges => 600_000,
             _ => 60_000,

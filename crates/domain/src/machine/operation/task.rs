@@ -52,6 +52,7 @@ pub enum StepResult {
     ChangesPublished(String),
     /// The OIDs of the indexes that are invalid before a reindex.
     InvalidIndexes(Vec<u32>),
+    ArchiveListed(relocation::unknown_databases::Listed),
 }
 
 /// How an operation goes on after a step has succeeded.

@@ -114,11 +114,13 @@ pub enum Kind {
     EmergencyAccess,
     /// A primary has less WAL than it had before, and is closed to tenants.
     ServerReverted,
+    /// A group's server or WAL archive has a tenant database that the restored registry does not know.
+    UnknownDatabase,
 }
 
 impl Kind {
     /// Every kind, the most severe first.
-    pub const ALL: [Kind; 52] = [
+    pub const ALL: [Kind; 53] = [
         Kind::GroupWithoutPrimary,
         Kind::ServerReverted,
         Kind::AgentSilent,
@@ -147,6 +149,7 @@ impl Kind {
         Kind::SpareAgentDown,
         Kind::RestartPending,
         Kind::IsolationFindingWarning,
+        Kind::UnknownDatabase,
         Kind::EmergencyAccess,
         Kind::AuditLogSilent,
         Kind::AuditRecordsNotStored,
@@ -193,6 +196,7 @@ impl Kind {
             Kind::ExternalServerUnusable => "ExternalServerUnusable",
             Kind::SpareAgentDown => "SpareAgentDown",
             Kind::MoveStalled => "MoveStalled",
+            Kind::UnknownDatabase => "UnknownDatabase",
             Kind::Test => "Test",
             Kind::DataDamaged => "DataDamaged",
             Kind::IntegrityCheckOverdue => "IntegrityCheckOverdue",
@@ -285,7 +289,7 @@ impl Kind {
             | Kind::MoveStalled
             | Kind::EmergencyAccess
             | Kind::KeyProviderFailing => RELEASE_0_3,
-            Kind::ServerReverted => RELEASE_0_4,
+            Kind::ServerReverted | Kind::UnknownDatabase => RELEASE_0_4,
         }
     }
 
@@ -342,6 +346,7 @@ impl Kind {
             | Kind::KeyChangeStalled
             | Kind::SpareAgentDown
             | Kind::MoveStalled
+            | Kind::UnknownDatabase
             | Kind::EmergencyAccess
             | Kind::Test => Severity::Warning,
         }
@@ -403,6 +408,7 @@ impl Kind {
             }
             Kind::SpareAgentDown => "a spare agent could not take over its external group",
             Kind::MoveStalled => "online moves do not catch up, or cannot switch",
+            Kind::UnknownDatabase => "a tenant's database is unknown to the registry",
             Kind::Test => "this is a test of alert delivery",
             Kind::GroupWithoutPrimary => "a group has no primary: its tenants cannot write",
             Kind::ServerReverted => "a primary went back in time: it is closed to its tenants",

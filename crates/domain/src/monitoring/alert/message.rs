@@ -122,6 +122,7 @@ impl Alert {
             | Kind::WalSegmentMissing
             | Kind::CollationVersionsDiffer
             | Kind::EncryptionMissing
+            | Kind::UnknownDatabase
             | Kind::RestartPending
             | Kind::ExternalServerUnusable
             | Kind::MoveStalled => Subject::Group,
@@ -260,6 +261,7 @@ impl Alert {
             Kind::TransactionIdsAging => (format!("{} has unfrozen rows that are {rest}", tenant?), ""),
             Kind::OperationStuck => (format!("operation {object} of {} is stuck and needs an operator", tenant?), ""),
             Kind::MoveStalled => (format!("the online move {object} of {} {rest}", tenant?), ""),
+            Kind::UnknownDatabase => (format!("{place} has a database that the registry does not know"), rest),
             Kind::StreamDown | Kind::StreamLagging => (format!("change stream {object} of {} {rest}", tenant?), ""),
             Kind::CredentialOverdue => (format!("the password of {} is overdue for rotation", tenant?), ""),
             Kind::QuotaNearLimit | Kind::QuotaReached => (format!("{} {rest}", tenant?), ""),

@@ -130,6 +130,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     if let Some(why) = verification::unverified(state, now) {
         evaluation.say(Kind::AuditStoreNotVerified, audit::store::RESOURCE, why);
     }
+    for (group, details) in crate::relocation::unknown_databases::alerts(state, now) {
+        evaluation.say_all(Kind::UnknownDatabase, group.as_str(), &details);
+    }
     findings(&mut evaluation, state);
     not_ready(&mut evaluation, seen.census, &explained, now);
     transaction_ids(&mut evaluation, state, seen, now);

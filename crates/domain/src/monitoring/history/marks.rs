@@ -121,7 +121,9 @@ fn event_of(operation: &Operation) -> Option<Event<'_>> {
         Task::Restore(task) => match &task.purpose {
             Purpose::Recover { from, .. } => Change::Recovered(from),
             Purpose::Replace if matches!(task.source, Source::Kept(_)) => Change::RestoreUndone,
-            Purpose::Replace | Purpose::NewTenant(_) | Purpose::Undelete(_) => Change::Restored,
+            Purpose::Replace | Purpose::NewTenant(_) | Purpose::Undelete(_) | Purpose::Reclaim => {
+                Change::Restored
+            }
         },
         _ => return None,
     };

@@ -166,6 +166,7 @@ fn of_operation(
                 let created = Data { previous_tenant_id: Some(previous.clone()), ..versioned("undelete") };
                 found.push((EventType::TenantCreated, created));
             }
+            Purpose::Reclaim => found.push((EventType::TenantCreated, versioned("reclaim"))),
             Purpose::Replace => found.push((EventType::TenantRestored, versioned("restore"))),
             Purpose::Recover { from, .. } => {
                 let moved = Data { previous_group: Some(from.clone()), ..data("recover") };

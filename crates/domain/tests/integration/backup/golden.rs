@@ -2,6 +2,7 @@
 
 use reeve_domain::backup::deleted::{self, give_up};
 use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::reclaim::Reclaim;
 use reeve_domain::backup::restore::{CloneTenant, Import, Point, Recover, Replace, Undo};
 use reeve_domain::backup::retention::{expire, remove};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Contents, News, Range};
@@ -9,10 +10,11 @@ use reeve_domain::backup::{Command as Backup, export, policy, store, take, verif
 use reeve_domain::group::{Facts, ReportMember};
 use reeve_domain::machine::operation::{Goal, Outcome, StepResult};
 use reeve_domain::relocation::online::switch::SetHold;
+use reeve_domain::relocation::unknown_databases::Listed;
 use reeve_domain::relocation::{evacuation, move_back, move_tenant};
 use reeve_domain::tenant::Delete;
 use reeve_domain::values::Slug;
-use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp};
+use reeve_domain::{BackupId, Command, Epoch, OperationId, Stamp, TenantId};
 
 use super::fixture::*;
 use super::store_copies::{answer, copied, copy};
@@ -283,6 +285,17 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let Command::ReportStep(mut replaced) = loaded.clone() else {
         unreachable!();
     };
+    let mut listed = replaced.clone();
+    listed.result = Some(StepResult::ArchiveListed(Listed {
+        data_time: Stamp(1_000),
+        databases: [TenantId::from_random(1)].into(),
+        leftovers: [TenantId::from_random(2)].into(),
+    }));
+    let reclaim = Reclaim {
+        create: cluster().order(7, "hue", "vn", None),
+        group: name("vn-1"),
+        accept_differences: Accept::Nothing,
+    };
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([
         ("Backup.AddStore.copy_of", Command::Backup(Backup::AddStore(copy("far", "vn", "vn")))),
@@ -292,6 +305,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.ReportStoreCopy.Archives", Command::Backup(archives_copied())),
         ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
+        ("ReportStep.ArchiveListed", Command::ReportStep(listed)),
+        ("Backup.Reclaim", Command::Backup(Backup::Reclaim(Box::new(reclaim)))),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
         ("ReportMember.steps", Command::ReportMember(ReportMember { agent: name("vn-1"), facts })),

@@ -18,7 +18,7 @@ use crate::fixture::{TestCluster, name};
 
 /// A cluster whose group vn-1 is lost and fenced. vn-1 has the tenants cho-ray (1) and bach-mai (2), and a WAL archive
 /// up to now. vn-2 is empty.
-fn lost() -> TestCluster {
+pub fn lost() -> TestCluster {
     let mut world = archiving();
     world.back_up(1);
     lose(&mut world);
@@ -44,7 +44,7 @@ fn drain(to: &str) -> Plan {
     Plan::Drain { to: Some(name(to)) }
 }
 
-fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(), Refusal> {
+pub fn start(world: &mut TestCluster, plan: Plan, tenants: &[u64]) -> Result<(), Refusal> {
     world.backup(Backup::Evacuate(Start {
         options: None,
         measured_bytes: Default::default(),
@@ -59,7 +59,7 @@ fn cancel(world: &mut TestCluster) -> Result<(), Refusal> {
     world.backup(Backup::CancelEvacuation(Cancel { group: name("vn-1") }))
 }
 
-fn current(world: &TestCluster) -> &Evacuation {
+pub fn current(world: &TestCluster) -> &Evacuation {
     evacuation::get(&world.state, &name("vn-1")).unwrap()
 }
 
@@ -76,7 +76,7 @@ pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
 }
 
 /// Lets every step succeed. Returns a line for each tenant, with its slug, its method and its outcome.
-fn finish(world: &mut TestCluster) -> Vec<String> {
+pub fn finish(world: &mut TestCluster) -> Vec<String> {
     while let Some(operation) = advance(world).pop() {
         world.finish(&operation);
     }

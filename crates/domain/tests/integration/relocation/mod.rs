@@ -3,4 +3,5 @@
 pub mod evacuation;
 pub mod move_tenant;
 pub mod online;
+mod unknown_databases;
 pub mod upgrade;

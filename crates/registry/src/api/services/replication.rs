@@ -13,6 +13,7 @@ use reeve_domain::group::replication::commands::{Action, Manage, switchover_targ
 use reeve_domain::group::replication::{Blocker, Decision, data_loss, members_to_await, plan};
 use reeve_domain::group::reverted;
 use reeve_domain::machine::frozen_text::ACCEPTING_DATA_LOSS;
+use reeve_domain::relocation::unknown_databases;
 use reeve_domain::stream::cdc::readiness;
 use reeve_domain::values::Name;
 use reeve_domain::{Command, Refusal, State, backup};
@@ -105,13 +106,23 @@ pub(crate) async fn admission(
     wire: v1::GetAdmissionRequest,
 ) -> Result<v1::GetAdmissionResponse, Status> {
     let agent = calling_agent(call)?;
-    if wire.replaced_databases.len() > backup::UNLISTED_QUERY_MAX {
-        let why = format!("has more than {} names", backup::UNLISTED_QUERY_MAX);
-        return Err(reeve_convert::refusal(&Refusal::field("replaced_databases", why)));
+    for (field, names) in
+        [("replaced_databases", &wire.replaced_databases), ("closed_databases", &wire.closed_databases)]
+    {
+        if names.len() > backup::UNLISTED_QUERY_MAX {
+            let why = format!("has more than {} names", backup::UNLISTED_QUERY_MAX);
+            return Err(reeve_convert::refusal(&Refusal::field(field, why)));
+        }
     }
     let state = read(ctx, call).await?;
     let group = group_of(&state, &agent)?;
+    let mut unknown = wire.closed_databases;
+    unknown.retain(|name| {
+        reeve_domain::TenantId::parse(name)
+            .is_ok_and(|id| unknown_databases::is_unknown_on(&state, &group.name, &id))
+    });
     Ok(v1::GetAdmissionResponse {
+        unknown_databases: unknown,
         unlisted_databases: backup::unlisted_databases(&state, &group.name, wire.replaced_databases),
         ..convert::admission(&state, group)
     })

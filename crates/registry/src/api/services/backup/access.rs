@@ -5,8 +5,10 @@
 //! audit log, or it must copy one of the tenant's backups.
 
 use reeve_convert as convert;
+use reeve_domain::backup::deleted::marker;
 use reeve_domain::backup::{self, Store, store};
 use reeve_domain::cluster::keys;
+use reeve_domain::machine::operation;
 use reeve_domain::secret::Sealed;
 use reeve_domain::tenant::erasure;
 use reeve_domain::values::Name;
@@ -30,9 +32,12 @@ pub(crate) async fn store(
     wire: &v1::GetBackupStoreRequest,
 ) -> Result<v1::GetBackupStoreResponse, Status> {
     let name = parse::name("store", &wire.store)?;
-    let state =
-        authorize(ctx, call, |state, agent| backup::open_to(state, agent).any(|backup| backup.store == name))
-            .await?;
+    let state = authorize(ctx, call, |state, agent| {
+        let mut markers = operation::assigned_to(state, agent).flat_map(|open| marker::stores(state, open));
+        backup::open_to(state, agent).any(|backup| backup.store == name)
+            || markers.any(|store| store.name == name)
+    })
+    .await?;
     let store = backup::store::get(&state, &name).map_err(|refusal| convert::refusal(&refusal))?;
     Ok(v1::GetBackupStoreResponse {
         store: Some(store_message(&ctx.node.authority, store)?),

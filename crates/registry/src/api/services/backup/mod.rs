@@ -6,6 +6,7 @@ mod evacuation;
 pub(super) mod moves;
 mod new_store;
 mod overdue;
+mod reclaim;
 pub(super) mod stores;
 pub(super) mod wal_archive;
 
@@ -350,6 +351,14 @@ impl BackupService for BackupHandler {
         }));
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::UndeleteTenantResponse { operation }))
+    }
+
+    async fn reclaim_tenant(
+        &self,
+        request: Request<v1::ReclaimTenantRequest>,
+    ) -> Result<Response<v1::ReclaimTenantResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        reclaim::start(self, &call, &wire).await.map(Response::new)
     }
 
     async fn recover_tenant(

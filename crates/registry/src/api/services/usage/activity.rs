@@ -256,7 +256,7 @@ fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let owner = match &restore.purpose {
         Purpose::NewTenant(original) => original.as_ref().unwrap_or(&operation.tenant),
         Purpose::Undelete(former) => former,
-        Purpose::Replace | Purpose::Recover { .. } => return None,
+        Purpose::Replace | Purpose::Recover { .. } | Purpose::Reclaim => return None,
     };
     let load = operation.steps.iter().find(|step| step.goal == Goal::LoadDatabase)?;
     let StepAssignee::Agent(agent) = &load.addressee else {

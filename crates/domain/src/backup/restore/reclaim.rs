@@ -1,0 +1,162 @@
+//! Makes a database that the registry does not know a tenant again, under its old id.
+//!
+//! ```text
+//! on a running server:       adopt_database ─► HBA rules ─► checks ─► activate
+//! in a lost group's archive: the steps of a tenant's recovery, on the target of that group's recovery
+//! ```
+//! An undone reclaim never drops the database that it found, and does not record the tenant as deleted. Agents would
+//! remove a deleted tenant's database.
+
+use serde::{Deserialize, Serialize};
+
+use super::differences::Accept;
+use super::{Purpose, Restore, Source};
+use crate::backup::{self, wal_archive};
+use crate::ids::{PlacementNumber, Stamp, TenantId};
+use crate::machine::operation::{self, Goal};
+use crate::machine::refusal::Refusal;
+use crate::machine::state::{Change, State};
+use crate::relocation::evacuation::{self, Plan, Recovery};
+use crate::relocation::{unknown_databases, whole_server};
+use crate::schema;
+use crate::tenant::erasure::erase;
+use crate::tenant::{self, Create, Status};
+use crate::values::Name;
+
+/// Creates a tenant for the existing database that is named `create.id`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reclaim {
+    pub create: Create,
+    /// The group whose server has the database. If the group is fenced, the database is loaded from its WAL archive.
+    pub group: Name,
+    #[serde(default, skip_serializing_if = "Accept::is_nothing")]
+    pub accept_differences: Accept,
+}
+
+/// The group from which a database is reclaimed, and the tenant's home region. `named` overrides the group.
+pub fn locate(state: &State, id: &TenantId, named: Option<&Name>) -> Result<(Name, Name), Refusal> {
+    check_not_deleted(state, id)?;
+    let lost = unknown_databases::archived_by(state, id);
+    // Accept an existing tenant, so that a repeated request gets its stored response. `start` refuses a new request.
+    let placed = state.tenant(id).ok().map(|tenant| &tenant.placement.group);
+    let Some(group) = named.or(unknown_databases::kept_on(state, id)).or(lost).or(placed) else {
+        return Err(Refusal::TenantNotFound(format!("{id} among the unknown databases")));
+    };
+    let group = state.group(group)?;
+    let origin = lost.map_or(Ok(group), |lost| state.group(lost))?;
+    Ok((group.name.clone(), origin.region.clone()))
+}
+
+pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -> Result<Change, Refusal> {
+    let Reclaim { create, group, accept_differences } = order;
+    let (id, operation, scheduling) = (create.id.clone(), create.operation.clone(), create.turn);
+    check_not_deleted(state, &id)?;
+    let recovery = state.group(&group)?.fenced.then(|| recovery_of(state, &group)).transpose()?;
+    let target = recovery.as_ref().map_or(&group, |recovery| &recovery.to).clone();
+    check_target(state, &create, &target)?;
+    replace_unfinished(state, at, &id)?;
+    tenant::reserve_on(state, at, create, target)?;
+    backup::edit(state, &id, |catalog| catalog.deleted = None);
+    // A client may still hold the tenant's former placement, and ignores a placement with a lower number.
+    let number = PlacementNumber(state.revision.next().0);
+    state.edit_tenant(&id, at, |tenant| {
+        tenant.placement.number = number;
+        Ok(())
+    })?;
+    crate::stream::cdc::follow_channel(state, &id);
+    let source = match recovery {
+        Some(recovery) => {
+            let archive = match (recovery.micros, wal_archive::of(state, &group).last()) {
+                (Some(micros), _) => whole_server::archive_at(state, &group, micros)?,
+                (None, Some(newest)) => newest.at.clone(),
+                (None, None) => {
+                    let why = format!(
+                        "the registry knows no WAL archive of group {group}. If the store has one, restore it with \
+                         `reeve backup restore-server`, and import the database with `reeve tenant import`"
+                    );
+                    return Err(Refusal::field("group", why));
+                }
+            };
+            Source::archive(state, state.tenant(&id)?, archive, recovery.micros, &operation)?
+        }
+        None => Source::InPlace,
+    };
+    let restore = Restore::new(source, Purpose::Reclaim).accepting(accept_differences);
+    restore.start(state, at, actor, operation, id, scheduling)
+}
+
+/// Removes a tenant from the registry as if the registry had never known it.
+pub(super) fn forget(state: &mut State, at: Stamp, id: &TenantId) {
+    state.remove_tenant(id, at);
+    state.tombstones.remove(id);
+}
+
+fn check_not_deleted(state: &State, id: &TenantId) -> Result<(), Refusal> {
+    let (status, next) = if erase::is_erased(state, id) {
+        ("erased", "an erased tenant cannot be reclaimed".to_owned())
+    } else if state.tombstones.contains_key(id) {
+        ("deleted", format!("to bring it back, run `reeve tenant undelete {id}`"))
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::WrongState { tenant: id.to_string(), state: status.to_owned(), next })
+}
+
+/// The recovery of a lost group. It gives the target group and the time for a database from the archive.
+fn recovery_of(state: &State, lost: &Name) -> Result<Recovery, Refusal> {
+    match evacuation::get(state, lost).map(|evacuation| &evacuation.plan) {
+        Ok(Plan::Recover(recovery)) => Ok(recovery.clone()),
+        _ => {
+            let why =
+                format!("{lost} is fenced; if it is lost, run `reeve group recover {lost} --to GROUP` first");
+            Err(Refusal::field("group", why))
+        }
+    }
+}
+
+fn check_target(state: &State, create: &Create, name: &Name) -> Result<(), Refusal> {
+    let group = state.group(name)?;
+    let obstacle = if group.fenced {
+        Some("is fenced")
+    } else if state.is_external(name) {
+        Some("is an external server; use `reeve tenant import` there")
+    } else {
+        whole_server::is_reserved(state, name)
+            .then_some("is taking over a lost group's server; wait for that")
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(Refusal::field("group", format!("group {name} {obstacle}")));
+    }
+    // An agent without this step would not look for an erasure's marker, and would not protect the database.
+    operation::check_supported(state, &group.primary, Goal::ListArchive)?;
+    let members = state.replication.get(name).into_iter().flat_map(|r| r.regions.values());
+    let mut regions = std::iter::once(&group.region).chain(members);
+    if let Some(region) = regions.find(|region| !create.regions.contains(region)) {
+        let why =
+            format!("group {name} has a member in region {region}; allow it with --allow-region {region}");
+        return Err(Refusal::field("allowed_regions", why));
+    }
+    match schema::channel_names(state).contains(&create.channel) {
+        true => Ok(()),
+        false => Err(Refusal::field("channel", schema::unknown_channel(state, &create.channel))),
+    }
+}
+
+/// Removes a tenant whose creation can no longer finish. The registry's backup may have been taken during the
+/// creation, although the creation then finished. Refuses any other existing tenant.
+fn replace_unfinished(state: &mut State, at: Stamp, id: &TenantId) -> Result<(), Refusal> {
+    let Ok(tenant) = state.tenant(id) else {
+        return Ok(());
+    };
+    let is_stopped = tenant.operation.is_none() || state.group(&tenant.placement.group)?.fenced;
+    let is_new = matches!(tenant.status, Status::Provisioning | Status::Failed)
+        && backup::find(state, id, None).is_err();
+    if !(is_stopped && is_new) {
+        return Err(tenant.wrong_state("only a database that the registry does not know can be reclaimed"));
+    }
+    tenant.check_not_held()?;
+    operation::abandon(state, at, "its tenant was reclaimed", |open| open.tenant == *id);
+    forget(state, at, id);
+    Ok(())
+}

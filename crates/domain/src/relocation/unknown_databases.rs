@@ -1,0 +1,231 @@
+//! Finds the tenant databases that a restored registry does not know.
+//!
+//! A recovery lists the databases in the lost group's WAL archive. The isolation check reports the databases on running
+//! servers. Reeve never drops an unknown database; `backup::restore::reclaim` makes it a tenant again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::evacuation::{self, Evacuation, Plan};
+use super::move_tenant;
+use crate::backup::DAY_MS;
+use crate::backup::deleted::marker;
+use crate::backup::restore::{Purpose, Restore, window};
+use crate::backup::wal_archive::{self, ArchiveRef};
+use crate::cluster::version::RELEASE_0_4;
+use crate::ids::{Stamp, TenantId};
+use crate::machine::frozen_text::ORPHANED_DATABASE;
+use crate::machine::operation::Task;
+use crate::machine::state::State;
+use crate::tenant::isolation::Finding;
+use crate::values::Name;
+
+/// The most ids in each list of a [`Listed`]. A group has far fewer tenants.
+pub const LISTED_MAX: usize = 20_000;
+/// How long the alert names a database that only a recovery has reported. Nobody can drop a database from a WAL
+/// archive, so the alert about an unwanted database would otherwise never end.
+const ALERT_MS: u64 = 30 * DAY_MS;
+
+/// What an agent found on the server that it replayed from a WAL archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Listed {
+    /// The time that replay reached.
+    pub data_time: Stamp,
+    pub databases: BTreeSet<TenantId>,
+    /// The tenants that have no database, but still have a role or a replaced database. A move leaves a replaced
+    /// database behind, and a manual `DROP DATABASE` leaves the roles. A deletion leaves neither.
+    pub leftovers: BTreeSet<TenantId>,
+}
+
+/// How a lost group's WAL archive differs from the registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Listing {
+    /// The `Recovery::micros` for which the archive was listed.
+    pub micros: Option<i64>,
+    /// Each unknown database, and the group whose server keeps it. `None`: the database is only in the archive.
+    pub unknown: BTreeMap<TenantId, Option<Name>>,
+    /// The registry's tenants that the archive shows as deleted.
+    pub dropped: BTreeSet<TenantId>,
+}
+
+/// Whether recoveries compare the registry with the store. Only a restored registry can be older than the store.
+pub fn are_sought(state: &State) -> bool {
+    state.was_restored() && state.cluster.version >= RELEASE_0_4
+}
+
+/// Whether a recovery has listed the archive, for the time that it restores.
+pub fn is_listed(evacuation: &Evacuation) -> bool {
+    match (&evacuation.plan, &evacuation.listing) {
+        (Plan::Recover(recovery), Some(listing)) => listing.micros == recovery.micros,
+        _ => false,
+    }
+}
+
+/// Whether the running recovery of a group still needs a listing of the group's archive.
+pub(crate) fn needs_listing(state: &State, lost: &Name) -> bool {
+    are_sought(state) && evacuation::open(state, lost).is_some_and(|recovery| !is_listed(recovery))
+}
+
+/// Whether the registry knows what became of a tenant's database on a lost group: the tenant is recovered from that
+/// group, has moved, or was deleted.
+fn is_known(state: &State, lost: &Name, id: &TenantId) -> bool {
+    let task = state.holder(id).and_then(|operation| operation.task.as_deref());
+    let is_being_recovered = matches!(
+        task,
+        Some(Task::Restore(Restore { purpose: Purpose::Recover { from, .. }, .. })) if from == lost
+    );
+    is_being_recovered
+        || state.tombstones.contains_key(id)
+        || state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *lost && tenant.has_database())
+        || window::has_left(state, id, lost)
+        || move_tenant::involves(state, id, lost)
+}
+
+/// The tenants whose databases a restored server may drop, unless the recovery takes them over.
+pub fn known<'a>(state: &'a State, archive: &ArchiveRef) -> Vec<&'a TenantId> {
+    // Leave out the tenants that were deleted before the archive begins, because there may be very many.
+    let first = wal_archive::find(state, archive).and_then(|found| found.ranges().first());
+    let begins = first.map_or(Stamp(0), |range| range.from);
+    let deleted = state.tombstones.iter().filter(|(_, at)| **at >= begins).map(|(id, _)| id);
+    deleted.chain(state.tenants.keys().filter(|id| is_known(state, &archive.group, id))).collect()
+}
+
+/// Records the listing of a lost group's archive in the group's recovery.
+pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
+    let Some(evacuation) = evacuation::open(state, lost) else {
+        return;
+    };
+    let Plan::Recover(recovery) = &evacuation.plan else {
+        return;
+    };
+    let mut listing = Listing { micros: recovery.micros, ..evacuation.listing.clone().unwrap_or_default() };
+    for id in &listed.databases {
+        let is_reclaimed = state.tenant(id).is_ok_and(|tenant| tenant.created > listed.data_time);
+        if !is_reclaimed && !is_known(state, lost, id) {
+            listing.unknown.entry(id.clone()).or_default();
+        }
+    }
+    // A database is also absent from an archive that ends before the database was created.
+    let is_dropped = |id: &&TenantId| {
+        let seen = state.tenant(id).ok().and_then(|tenant| marker::last_seen(state, tenant));
+        !listed.databases.contains(*id)
+            && !listed.leftovers.contains(*id)
+            && seen.is_some_and(|seen| seen < listed.data_time)
+    };
+    listing.dropped =
+        evacuation.tenants.iter().map(|entry| &entry.tenant).filter(is_dropped).cloned().collect();
+    if let Some(evacuation) = state.evacuations.get_mut(lost) {
+        Arc::make_mut(evacuation).listing = Some(listing);
+    }
+}
+
+/// Records that the recovery's target runs the restored server, and so keeps the unknown databases.
+pub(super) fn mark_kept(evacuation: &mut Evacuation) {
+    let target = evacuation.target().cloned();
+    for kept_on in evacuation.listing.iter_mut().flat_map(|listing| listing.unknown.values_mut()) {
+        kept_on.clone_from(&target);
+    }
+}
+
+/// Removes a reclaimed database from all listings.
+pub(crate) fn remove(state: &mut State, id: &TenantId) {
+    let naming = listed(state).filter(|one| one.id == id);
+    for lost in naming.map(|one| one.lost.clone()).collect::<Vec<_>>() {
+        let evacuation = state.evacuations.get_mut(&lost).map(Arc::make_mut);
+        if let Some(listing) = evacuation.and_then(|evacuation| evacuation.listing.as_mut()) {
+            listing.unknown.remove(id);
+        }
+    }
+}
+
+/// Whether the lost group's archive shows that the tenant was deleted.
+pub(crate) fn was_dropped(state: &State, lost: &Name, id: &TenantId) -> bool {
+    let listing = state.evacuations.get(lost).and_then(|evacuation| evacuation.listing.as_ref());
+    listing.is_some_and(|listing| listing.dropped.contains(id))
+}
+
+/// An unknown database that a recovery has listed.
+struct InListing<'a> {
+    id: &'a TenantId,
+    lost: &'a Name,
+    kept_on: Option<&'a Name>,
+    recovered: Stamp,
+}
+
+fn listed(state: &State) -> impl Iterator<Item = InListing<'_>> {
+    state.evacuations.iter().flat_map(|(lost, evacuation)| {
+        let all = evacuation.listing.iter().flat_map(|listing| &listing.unknown);
+        all.map(move |(id, kept_on)| InListing {
+            id,
+            lost,
+            kept_on: kept_on.as_ref(),
+            recovered: evacuation.started,
+        })
+    })
+}
+
+/// The open and closed findings about a tenant's database that its server should not have.
+fn orphans(state: &State) -> impl Iterator<Item = (&TenantId, &Finding)> {
+    state.findings.values().filter_map(|finding| {
+        let id = finding.tenant.as_ref()?;
+        (finding.subject.strip_prefix(ORPHANED_DATABASE) == Some(id.as_str())).then_some((id, finding))
+    })
+}
+
+/// The unfenced group whose server was reported to have this unknown database.
+pub fn kept_on<'a>(state: &'a State, id: &TenantId) -> Option<&'a Name> {
+    let found = orphans(state).filter(|(of, finding)| *of == id && finding.is_open());
+    let restored = listed(state).filter(|one| one.id == id).filter_map(|one| one.kept_on);
+    let mut groups = found.map(|(_, finding)| &finding.group).chain(restored);
+    groups.find(|name| state.group(name).is_ok_and(|group| !group.fenced))
+}
+
+/// The lost group whose WAL archive was found to have this unknown database.
+pub fn archived_by<'a>(state: &'a State, id: &TenantId) -> Option<&'a Name> {
+    listed(state).find(|one| one.id == id).map(|one| one.lost)
+}
+
+/// Whether the registry has no use for a database of this tenant on this group's server.
+pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
+    let is_placed = state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *group);
+    state.was_restored()
+        && !is_placed
+        && !state.tombstones.contains_key(id)
+        && !move_tenant::involves(state, id, group)
+}
+
+/// The unknown databases that need an operator, by the group whose server or archive has them.
+pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> {
+    if !are_sought(state) {
+        return BTreeMap::new();
+    }
+    let found = orphans(state).filter(|(_, finding)| finding.is_open());
+    let mut all: BTreeSet<(&Name, &TenantId)> = found.map(|(id, finding)| (&finding.group, id)).collect();
+    // Once the isolation check has seen a kept database, only its finding counts. An operator may drop the database.
+    let checked: BTreeSet<&TenantId> = orphans(state).map(|(id, _)| id).collect();
+    let recent = listed(state).filter(|one| now.millis_since(one.recovered) < ALERT_MS);
+    let unchecked = recent.filter(|one| one.kept_on.is_none() || !checked.contains(one.id));
+    for one in unchecked {
+        all.insert((one.kept_on.unwrap_or(one.lost), one.id));
+    }
+    let mut details: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
+    for (group, id) in all {
+        let detail = match state.tenant(id) {
+            Ok(tenant) if tenant.has_database() => {
+                format!(
+                    "database {id} may be newer than its tenant's database on group {}",
+                    tenant.placement.group
+                )
+            }
+            _ => format!("`reeve tenant reclaim {id} SLUG` makes it a tenant again"),
+        };
+        if is_unknown_on(state, group, id) || state.tenant(id).is_ok_and(|tenant| !tenant.has_database()) {
+            details.entry(group).or_default().push(detail);
+        }
+    }
+    details
+}

@@ -1,0 +1,95 @@
+//! Lists the tenants' databases on a server that was replayed from a WAL archive. The registry compares the list with
+//! its own tenants.
+
+use reeve_convert::time::from_micros;
+use reeve_database::progress::Progress;
+use reeve_database::provision::CANARY;
+use reeve_database::server::connect;
+use reeve_database::tenant::shadow_id;
+use reeve_database::{Error, Server};
+use reeve_proto::v1::{ArchiveListed, PointInTime, step_report};
+use sqlx::Connection;
+
+use super::Pitr;
+use crate::outcome::{Outcome, Proof, StepResult};
+
+/// Each id, other than `$1`, after which a role or a database is named, and whether the tenant has its own database.
+const TENANTS: &str = "SELECT left(name, 14), bool_or(is_own) FROM ( \
+        SELECT datname::text, length(datname) = 14 FROM pg_database \
+        UNION ALL SELECT rolname::text, false FROM pg_roles) AS named (name, is_own) \
+    WHERE name ~ '^t_[0-9a-f]{12}(_|$)' AND left(name, 14) <> $1 GROUP BY 1 ORDER BY 1";
+
+/// The tenants on a server.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Tenants {
+    pub databases: Vec<String>,
+    /// The tenants that have only roles or side databases.
+    pub leftovers: Vec<String>,
+}
+
+impl Pitr {
+    /// The step `list_archive`. At the end of an archive, the tenants' recoveries reuse this step's scratch server.
+    pub async fn list_archive(&self, point: &PointInTime, progress: &Progress) -> StepResult {
+        // Ask for the empty canary database, so that a restore to a time copies no tenant's files.
+        let recovered = self.recover(point, CANARY, progress).await?;
+        let tenants = Tenants::of(&recovered.server).await?;
+        let proof = Proof::of(format!("the WAL archive has {} tenant databases", tenants.databases.len()));
+        Ok(Outcome::Done(Proof { result: Some(tenants.into_result(recovered.reached.time)), ..proof }))
+    }
+}
+
+impl Tenants {
+    pub(super) async fn of(server: &Server) -> Result<Tenants, Error> {
+        let mut session = connect(&server.bulk_options("ctl_agent", "postgres")).await?;
+        let query = sqlx::query_as(TENANTS).bind(shadow_id().to_string());
+        let found: Vec<(String, bool)> = query.fetch_all(&mut session).await?;
+        session.close().await?;
+        Ok(Tenants::from_rows(found))
+    }
+
+    fn from_rows(rows: Vec<(String, bool)>) -> Tenants {
+        let mut tenants = Tenants::default();
+        for (id, has_database) in rows {
+            match has_database {
+                true => tenants.databases.push(id),
+                false => tenants.leftovers.push(id),
+            }
+        }
+        tenants
+    }
+
+    /// The format of the file in which a restored server keeps this list: a version, and then one line per tenant.
+    pub(super) fn to_text(&self) -> String {
+        let databases = self.databases.iter().map(|id| format!("database {id}\n"));
+        let leftovers = self.leftovers.iter().map(|id| format!("leftover {id}\n"));
+        std::iter::once("1\n".to_owned()).chain(databases).chain(leftovers).collect()
+    }
+
+    pub(super) fn from_text(text: &str) -> Option<Tenants> {
+        let row = |line: &str| line.split_once(' ').map(|(kind, id)| (id.to_owned(), kind == "database"));
+        let rows: Option<Vec<(String, bool)>> = text.strip_prefix("1\n")?.lines().map(row).collect();
+        rows.map(Tenants::from_rows)
+    }
+
+    /// `micros` is the time that replay reached.
+    pub(super) fn into_result(self, micros: i64) -> step_report::Result {
+        step_report::Result::ArchiveListed(ArchiveListed {
+            data_time: Some(from_micros(micros)),
+            databases: self.databases,
+            leftovers: self.leftovers,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_list_is_read_back_only_in_its_own_format() {
+        let tenants = Tenants::from_rows(vec![("t_1".to_owned(), true), ("t_2".to_owned(), false)]);
+        assert_eq!(tenants.to_text(), "1\ndatabase t_1\nleftover t_2\n");
+        assert_eq!(Tenants::from_text(&tenants.to_text()), Some(tenants));
+        assert_eq!(Tenants::from_text("2\ndatabase t_1\n"), None);
+    }
+}

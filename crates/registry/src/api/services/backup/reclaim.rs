@@ -1,0 +1,42 @@
+//! Builds the command that makes an unknown database a tenant again.
+
+use reeve_convert::{self as convert, BadField};
+use reeve_domain::TenantId;
+use reeve_domain::backup::Command;
+use reeve_domain::backup::restore::differences::Accept;
+use reeve_domain::backup::restore::reclaim::{self, Reclaim};
+use reeve_proto::v1;
+use tonic::Status;
+
+use super::BackupHandler;
+use crate::api::generate;
+use crate::api::middleware::admission::AdmittedCall;
+use crate::api::request::parse;
+use crate::api::request::read_level::ReadConsistency;
+
+pub(super) async fn start(
+    handler: &BackupHandler,
+    call: &AdmittedCall,
+    wire: &v1::ReclaimTenantRequest,
+) -> Result<v1::ReclaimTenantResponse, Status> {
+    let ctx = &handler.ctx;
+    let key = ctx.key(call, wire)?;
+    let why =
+        "must be a database's name such as t_0123456789ab, from `reeve status` or `reeve group progress`";
+    let id = TenantId::parse(&wire.database).map_err(|_| BadField::new("database", why))?;
+    let named = parse::name_or_none("group", &wire.group)?;
+    let mut wanted = convert::reclaimed_from_wire(wire)?;
+    let permit = handler.fleet_permit(call)?;
+    let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
+    let located = reclaim::locate(&state, &id, named.as_ref());
+    let (group, home) = located.map_err(|refusal| convert::refusal(&refusal))?;
+    wanted.regions.retain(|region| *region != home);
+    wanted.regions.insert(0, home);
+    let command = Command::Reclaim(Box::new(Reclaim {
+        create: generate::tenant_with_id(&ctx.node.authority, wanted, id)?,
+        group,
+        accept_differences: Accept::new(wire.accept_differences, wire.accept_row_differences),
+    }));
+    let operation = handler.start(call, permit, key, command, wire.validate_only).await?;
+    Ok(v1::ReclaimTenantResponse { operation })
+}

@@ -48,7 +48,7 @@ const IS_REWRITTEN: &str =
 /// changes or copies later, and properties that differ between PostgreSQL versions.
 const ALWAYS: [(&str, &str); 6] = [
     ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
-    ("concat(r.relpersistence, r.relreplident)", "r.relpersistence::text"),
+    ("concat(r.relpersistence, r.replica_identity)", "r.relpersistence::text"),
     ("THEN r.relispopulated", "THEN true"),
     ("WHERE NOT t.tgisinternal", "WHERE NOT t.tgisinternal AND t.tgparentid = 0"),
     ("::regcollation, u.names)", "::regcollation, CASE WHEN a.attgenerated = '' THEN u.names END)"),

@@ -36,6 +36,38 @@ pub async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres
     assert!(String::from_utf8(sql).unwrap().contains("CREATE TABLE public.patient"));
 }
 
+/// Schemas that a plain dump and restore change in a way that has no effect.
+const CHANGED_BY_A_DUMP: [&str; 6] = [
+    // The partition lacks its parent's defaults. `note` has a `DEFAULT NULL` of its own, which must stay.
+    r#"CREATE DOMAIN dose AS int DEFAULT 7;
+     CREATE TABLE event (day date, tags int[], "seen, at" timestamp(3) NOT NULL DEFAULT now(), note varchar(9),
+         price numeric(5, 2) DEFAULT 1, dose dose DEFAULT 1) PARTITION BY RANGE (day);
+     CREATE TABLE event_rest (LIKE event); ALTER TABLE event ATTACH PARTITION event_rest DEFAULT;
+     ALTER TABLE event_rest ALTER tags SET DEFAULT ARRAY[1, 2], ALTER note SET DEFAULT NULL;"#,
+    // The child table lacks its parent's defaults, on an inherited column and on a column that it declares too.
+    "CREATE TABLE bed (code char(2) DEFAULT 'a', ward varchar(9) DEFAULT 'b');
+     CREATE TABLE cot (ward varchar(9)) INHERITS (bed); ALTER TABLE cot ALTER code DROP DEFAULT, ALTER ward DROP DEFAULT;",
+    // PostgreSQL does not store `DEFAULT NULL` for the column's new type.
+    "CREATE TABLE visit (reason varchar(9) DEFAULT NULL, later int GENERATED ALWAYS AS (NULL) STORED);
+     ALTER TABLE visit ALTER reason TYPE varchar;",
+    // The index of the replica identity is gone.
+    "CREATE TABLE scan (id int NOT NULL); CREATE UNIQUE INDEX scan_id ON scan (id);
+     ALTER TABLE scan REPLICA IDENTITY USING INDEX scan_id; DROP INDEX scan_id;",
+    // The sequence has a larger type than its column.
+    "CREATE TABLE ticket (id int GENERATED ALWAYS AS IDENTITY); ALTER SEQUENCE ticket_id_seq AS bigint;",
+    // The joined tables have no common column.
+    "CREATE VIEW pairs AS SELECT * FROM bed NATURAL LEFT JOIN scan;",
+];
+
+#[tokio::test]
+async fn a_difference_without_effect_does_not_fail_a_restore() {
+    let postgres = Postgres::start(Account::Superuser).await;
+    let tenant = postgres.tenant_with_patient().await;
+    postgres.migrate(&tenant, "V002__changed", &CHANGED_BY_A_DUMP.concat()).await.unwrap();
+    let (_, differences) = copy(&postgres, &tenant, None).await;
+    assert!(differences.all().is_empty(), "{:?}", differences.all());
+}
+
 async fn a_masked_load_has_no_original_value(postgres: &Postgres) {
     let tenant = postgres.tenant_with_patient().await;
     let column = |(column, rule, value): (&str, &str, &str)| MaskColumn {

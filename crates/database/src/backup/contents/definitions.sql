@@ -4,7 +4,8 @@
 -- uses, so the structure changes if a name resolves to a different function or operator. The text is PostgreSQL's
 -- rendering of the expressions, without the casts, aliases and parentheses that a dump and restore can change.
 --
--- Stored backups hold these hashes: see `contents::VERSION` before you change what goes into one.
+-- Stored backups hold these hashes: see `contents::VERSION` before you change what goes into one. Where a dump loses a
+-- detail that has no effect, the query reports what a restore will create. A restored database's hashes stay the same.
 WITH members AS (
     SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
 ), schemas AS (
@@ -13,7 +14,11 @@ WITH members AS (
 ), group_roles AS (
     SELECT oid FROM pg_roles WHERE rolname = left(current_database(), 14)
 ), relations AS (
-    SELECT c.*, c.oid::regclass::text AS name FROM pg_class c
+    SELECT c.*, c.oid::regclass::text AS name,
+        -- A dump omits a replica identity whose index was dropped.
+        CASE WHEN c.relreplident = 'i' AND c.oid NOT IN (SELECT indrelid FROM pg_index WHERE indisreplident) THEN 'd'
+            ELSE c.relreplident::text END AS replica_identity
+    FROM pg_class c
     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S', 'c') AND c.relnamespace IN (SELECT oid FROM schemas)
         AND (c.tableoid, c.oid) NOT IN (TABLE members) AND ('pg_type'::regclass::oid, c.reltype) NOT IN (TABLE members)
 ), uses AS (
@@ -33,13 +38,23 @@ WITH members AS (
             -- the parameter indicates.
             CASE WHEN $1::boolean AND current_setting('server_version_num')::integer >= 170000
                 AND a.attrelid IN (SELECT oid FROM relations WHERE relispartition) THEN '' ELSE a.attidentity::text END,
-            a.attgenerated, a.atthasdef, nullif(a.attcollation, 0)::regcollation, u.names), ', ' ORDER BY a.attname) AS structure,
-        string_agg(pg_get_expr(d.adbin, d.adrelid), ', ' ORDER BY a.attname) AS text,
+            a.attgenerated, e.expression IS NOT NULL,
+            nullif(a.attcollation, 0)::regcollation, u.names), ', ' ORDER BY a.attname) AS structure,
+        string_agg(e.expression, ', ' ORDER BY a.attname) AS text,
         array_agg(a.attname ORDER BY a.attnum)::text AS names
     FROM pg_attribute a LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
         LEFT JOIN uses u ON (u.classid, u.objid) = (d.tableoid, d.oid)
+        -- PostgreSQL stores DEFAULT NULL for varchar(9), but not for varchar. ALTER TYPE leaves such a default behind.
+        CROSS JOIN LATERAL (SELECT nullif(pg_get_expr(d.adbin, d.adrelid),
+            CASE WHEN a.atttypmod = -1 AND a.attgenerated = '' THEN 'NULL::' || format_type(a.atttypid, -1) END)) AS e (expression)
     WHERE a.attrelid IN (SELECT oid FROM relations) AND a.attnum > 0 AND NOT a.attisdropped
     GROUP BY a.attrelid
+), sequences AS (
+    -- A restore gives an identity column's sequence the type of the column, which cannot hold a larger value anyway.
+    SELECT s.seqrelid, concat_ws(' ', format_type(coalesce(a.atttypid, s.seqtypid), NULL), s.seqstart, s.seqincrement, s.seqmin,
+        least(s.seqmax, CASE a.attlen WHEN 2 THEN 32767 WHEN 4 THEN 2147483647 END), s.seqcache, s.seqcycle) AS options
+    FROM pg_sequence s LEFT JOIN pg_depend d ON (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, s.seqrelid, 'i')
+        LEFT JOIN pg_attribute a ON (a.attrelid, a.attnum) = (d.refobjid, d.refobjsubid)
 ), objects (class, id, name, structure, text) AS (
     SELECT tableoid, oid, 'schema ' || quote_ident(nspname), '', '' FROM schemas WHERE nspname <> 'public'
     UNION ALL
@@ -51,15 +66,16 @@ WITH members AS (
             WHEN 'c' THEN 'type ' ELSE 'table ' END || r.name,
         concat_ws('|', r.relkind, c.structure, CASE WHEN r.oid NOT IN (SELECT inhrelid FROM pg_inherits) THEN c.names END,
             r.relrowsecurity, r.relforcerowsecurity,
-            CASE WHEN r.relkind = 'r' THEN concat(r.relpersistence, r.relreplident) END,
+            CASE WHEN r.relkind = 'r' THEN concat(r.relpersistence, r.replica_identity) END,
             -- Who owns a materialized view depends on the version of PostgreSQL.
             CASE WHEN r.relkind = 'm' THEN r.relispopulated ELSE r.relowner IN (TABLE group_roles) END,
             CASE WHEN r.relkind = 'v' THEN ARRAY(SELECT replace(o, '''', '') COLLATE "C" FROM unnest(r.reloptions) o ORDER BY 1) END,
             ARRAY(SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = r.oid ORDER BY inhseqno)::text[],
-            (SELECT concat_ws(' ', format_type(seqtypid, NULL), seqstart, seqincrement, seqmin, seqmax, seqcache, seqcycle)
-                FROM pg_sequence WHERE seqrelid = r.oid)),
+            (SELECT options FROM sequences WHERE seqrelid = r.oid)),
         concat_ws('|', c.text, pg_get_expr(r.relpartbound, r.oid),
-            CASE WHEN r.relkind = 'p' THEN pg_get_partkeydef(r.oid) WHEN w.oid IS NOT NULL THEN pg_get_viewdef(r.oid) END)
+            CASE WHEN r.relkind = 'p' THEN pg_get_partkeydef(r.oid)
+                -- Only a NATURAL JOIN without a common column is printed with TRUE in upper case.
+                WHEN w.oid IS NOT NULL THEN replace(pg_get_viewdef(r.oid), ' ON TRUE)', ' ON true)') END)
     FROM relations r LEFT JOIN columns c ON c.attrelid = r.oid
         LEFT JOIN pg_rewrite w ON w.ev_class = r.oid AND w.rulename = '_RETURN'
     UNION ALL

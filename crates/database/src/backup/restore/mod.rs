@@ -7,6 +7,7 @@ mod checks;
 pub mod computed;
 pub mod imported;
 mod large_objects;
+mod null_defaults;
 mod plan;
 pub mod privileges;
 mod rows;
@@ -353,7 +354,7 @@ impl Script {
         let job = |entry: &Entry| Job {
             object: plan::object(entry),
             set_path: self.path.set_for(&entry.schema),
-            sql: entry.create.clone(),
+            sql: null_defaults::create_without(entry),
             can_skip_validation: ["FK CONSTRAINT", "CHECK CONSTRAINT"].contains(&entry.kind.as_str()),
         };
         self.of_phase(phase).map(job).collect()

@@ -260,6 +260,15 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let accepting = Vec::from_iter(orders.iter().filter_map(|(_, order)| accepting(order.clone())));
     let mut commands = Vec::from(orders.map(|(file, order)| (file, Command::Backup(order))));
     commands.extend(accepting);
+    let only_definitions = Replace {
+        tenant: tenant(),
+        operation: operation(),
+        point: Point::Latest,
+        confirm: confirm(),
+        turn: Default::default(),
+        accept_differences: Accept::Definitions,
+    };
+    commands.push(("Backup.Restore.Definitions", Command::Backup(Backup::Restore(only_definitions))));
     commands.extend(online::grown_commands());
     commands.push(("ReportStep.BackupTaken.in_copy", super::store_copies::backup_in_copy()));
     commands.push(("Backup.go_live", Command::Backup(super::mask::go_live(7, "copy"))));

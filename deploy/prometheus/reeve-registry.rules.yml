@@ -484,6 +484,15 @@ groups:
           runbook_url: docs/runbooks/BackupCopyBehind.md
 
       # Only for groups that have tenants, with or without a backup: a lost group stays fenced and exports 0 for good.
+      - alert: BaseBackupDamaged
+        expr: max by (job, group) (reeve_base_backup_damaged) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A base backup of group {{ $labels.group }} of {{ $labels.job }} is damaged
+          description: No new full base backup has finished yet. `reeve backup base ls` shows the details.
+          runbook_url: docs/runbooks/BaseBackupDamaged.md
+
       # The delay allows for a first base backup.
       - alert: WalArchiveStalled
         expr: |

@@ -7,6 +7,7 @@ mod audit;
 pub mod audit_event;
 pub mod backup;
 pub mod backup_store;
+pub mod base_backups;
 pub mod compliance;
 mod credential;
 pub mod encryption;

@@ -38,6 +38,7 @@ pub fn operation(from: &Operation, waits_for: String) -> v1::Operation {
     let backup = from.backups().first().filter(|_| !matches!(from.kind, Kind::Expire | Kind::Erase));
     let data_time = match from.task.as_deref() {
         Some(Task::Backup(take)) => take.data_time,
+        Some(Task::TimeDrill(drill)) => drill.take.data_time,
         Some(Task::Delete(delete)) => delete.take.data_time,
         Some(Task::Restore(restore)) => restore.source.data_time(),
         _ => None,

@@ -52,6 +52,18 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             Input::LoadDatabase(load_backup(staged(), &verify.backup))
         }
         (Task::Verify(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::TimeDrill(drill), Goal::TakeBackup) => Input::TakeBackup(v1::TakeBackup {
+            point_in_time: Some(v1::PointInTime {
+                archive: Some(wal_archive::archive_ref(&drill.archive)),
+                time: drill.micros.map(time::from_micros),
+                or_end: drill.or_end,
+            }),
+            ..take_backup(state, &drill.take)
+        }),
+        (Task::TimeDrill(drill), Goal::LoadDatabase) => {
+            Input::LoadDatabase(load_backup(staged(), &drill.take.backup))
+        }
+        (Task::TimeDrill(_), Goal::DropSideDatabase) => drop(vec![staged()]),
         (Task::Expire(expire), Goal::DropSideDatabase) => drop(expire.databases.clone()),
         (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
             backups: expire.backups.iter().map(backup_ref).collect(),

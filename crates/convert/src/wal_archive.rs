@@ -6,7 +6,7 @@ use reeve_domain::cluster::version;
 use reeve_domain::values::Name;
 use reeve_domain::{Epoch, Stamp, State, TenantId};
 
-use crate::{BadField, line, text, time};
+use crate::{BadField, base_backups, line, text, time};
 use reeve_proto::v1;
 
 const ERROR_CHARS_MAX: usize = 400;
@@ -80,7 +80,7 @@ pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> R
     })
 }
 
-/// Reads a primary's report. It may contain the status of one archive and the deletion of another.
+/// Reads a primary's report. It may contain an archive's status, news about base backups, and a deletion.
 pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRef, News)>, BadField> {
     let mut all = Vec::new();
     if let Some(report) = &wire.report {
@@ -90,6 +90,10 @@ pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRe
             error: Some(error).filter(|error| !error.is_empty()),
         };
         all.push((archive_ref_from_wire("report.archive", report.archive.as_ref())?, news));
+    }
+    if let Some(report) = &wire.bases {
+        let news = News::Bases(Box::new(base_backups::report_from_wire(report)?));
+        all.push((archive_ref_from_wire("bases.archive", report.archive.as_ref())?, news));
     }
     if wire.deleted.is_some() {
         all.push((archive_ref_from_wire("deleted", wire.deleted.as_ref())?, News::Deleted));

@@ -22,6 +22,8 @@ pub enum Error {
     Unreadable,
     #[error("pgBackRest finds no base backup: {0}")]
     NoBaseBackup(String),
+    #[error("a base backup is damaged: {0}")]
+    Damaged(String),
     #[error("the archive has no commit after that time, or an earlier WAL segment is missing")]
     TimeNotReached,
     /// A file, a program or a statement failed.

@@ -81,7 +81,7 @@ impl Target {
             // These options make pgBackRest choose a base backup from before the target time.
             restore.extend(["--type=time".to_owned(), format!("--target={time}")]);
         }
-        self.pgbackrest(&restore).await?;
+        let fallbacks = self.restore_first_intact(&mut restore, &info, time).await?;
 
         report(Step::Replaying);
         let mut replayed = self.replay(&bin_dir, timeline, stop).await?;
@@ -95,16 +95,13 @@ impl Target {
             }
             if let Some(lsn) = check.replay_to() {
                 report(Step::RestoringAgain);
-                for name in ["data", "tablespaces"] {
-                    // The error can be ignored. If files remain, the next command fails, because pgBackRest refuses
-                    // to restore into a non-empty folder.
-                    let _ = fs::remove_dir_all(self.folder.join(name));
-                }
+                self.remove_restored();
                 self.pgbackrest(&restore).await?;
                 replayed = self.replay(&bin_dir, timeline, Stop::Lsn(lsn)).await?;
             }
             replayed.warnings.extend(check.warnings());
         }
+        replayed.warnings.extend(fallbacks);
         let newest_start = info.newest_segment().map_or(0, |segment| segment.number * SEGMENT_BYTES);
         Ok(Server {
             bin_dir,
@@ -113,6 +110,41 @@ impl Target {
             databases: replayed.databases,
             warnings: replayed.warnings,
         })
+    }
+
+    /// Runs the command `restore`. While the base backup turns out to be damaged, runs the command again with the next
+    /// older one, and leaves that choice in `restore`. Returns a warning for each damaged base backup.
+    async fn restore_first_intact(
+        &self,
+        restore: &mut Vec<String>,
+        info: &Info,
+        time: Option<jiff::Timestamp>,
+    ) -> Result<Vec<String>, Error> {
+        // pgBackRest's own choice is the first of these.
+        let usable =
+            info.backup.iter().filter(|base| time.is_none_or(|time| base.timestamp.stop < time.as_second()));
+        let labels: Vec<&str> = usable.rev().map(|base| base.label.as_str()).collect();
+        let (mut warnings, length) = (Vec::new(), restore.len());
+        loop {
+            match (self.pgbackrest(restore).await, labels.get(warnings.len()..)) {
+                (Err(Error::Damaged(_)), Some([damaged, older, ..])) => {
+                    warnings
+                        .push(format!("base backup {damaged} is damaged, so the older {older} was tried"));
+                    self.remove_restored();
+                    restore.truncate(length);
+                    restore.push(format!("--set={older}"));
+                }
+                (restored, _) => return restored.map(|_| warnings),
+            }
+        }
+    }
+
+    fn remove_restored(&self) {
+        for name in ["data", "tablespaces"] {
+            // The error can be ignored. If files remain, the next command fails, because pgBackRest refuses to restore
+            // into a non-empty folder.
+            let _ = fs::remove_dir_all(self.folder.join(name));
+        }
     }
 }
 

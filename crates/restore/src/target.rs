@@ -5,7 +5,7 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, absolute};
+use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, absolute, damage};
 use tokio::process::Command;
 
 use crate::error::{Error, failed, summary};
@@ -61,9 +61,14 @@ impl Target {
         let mut command = self.command(Path::new("pgbackrest"));
         command.args(pgbackrest::options(&self.folder, "off").map_err(failed)?);
         let output = command.args(args).output().await.map_err(Error::NoPgbackrest)?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let is_restore = args.first().is_some_and(|name| name == "restore");
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(failed(summary(&String::from_utf8_lossy(&output.stderr)))),
+            false if is_restore && damage::is_damage(output.status.code(), &errors) => {
+                Err(Error::Damaged(summary(&errors)))
+            }
+            false => Err(failed(summary(&errors))),
         }
     }
 

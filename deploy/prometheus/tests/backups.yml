@@ -133,3 +133,23 @@ tests:
       - eval_time: 45m
         alertname: WalArchiveStalled
         exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - series: 'reeve_base_backup_damaged{job="reeve-registry", instance="n1", group="vn-1"}'
+        values: '0 1 1 0 0'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: BaseBackupDamaged
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: reeve-registry
+              group: vn-1
+            exp_annotations:
+              summary: A base backup of group vn-1 of reeve-registry is damaged
+              description: No new full base backup has finished yet. `reeve backup base ls` shows the details.
+              runbook_url: docs/runbooks/BaseBackupDamaged.md
+      - eval_time: 4m
+        alertname: BaseBackupDamaged
+        exp_alerts: []

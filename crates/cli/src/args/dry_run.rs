@@ -91,7 +91,9 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
 pub fn unborn(mut operation: v1::Operation) -> Operation {
     use v1::operation::Kind::{Drill, Verify};
     // A restore from an existing backup knows that backup's data time in advance. A restore by time takes a new backup.
-    let reads_existing_backup = operation.data_time.is_some() || matches!(operation.kind(), Verify | Drill);
+    let takes_backup = operation.steps.iter().any(|step| step.name == "take_backup");
+    let is_check = matches!(operation.kind(), Verify | Drill) && !takes_backup;
+    let reads_existing_backup = operation.data_time.is_some() || is_check;
     if !reads_existing_backup {
         operation.backup_id.clear();
     }

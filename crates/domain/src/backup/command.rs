@@ -7,6 +7,7 @@ use super::retention::{expire, remove};
 use super::{deleted, export, policy, restore, store, take, verify, wal_archive};
 use crate::audit::detail;
 use crate::backup::mask::copy;
+use crate::backup::wal_archive::{bases, drill};
 use crate::cluster::version::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 use crate::ids::Stamp;
 use crate::machine::command::{Answer, Description, Effect, Requirement, on_fleet, on_tenant};
@@ -55,6 +56,8 @@ pub enum Command {
     PlanMove(move_tenant::Start),
     Switch(switch::Request),
     SetMoveHold(switch::SetHold),
+    RequestBaseJob(bases::Request),
+    DrillTime(drill::Start),
     Reclaim(Box<restore::reclaim::Reclaim>),
 }
 
@@ -75,6 +78,8 @@ impl Command {
             Command::SetHold(order) => policy::hold(state, at, &order),
             Command::Create(order) => take::create(state, at, actor, order),
             Command::Verify(order) => verify::start(state, at, actor, order),
+            Command::DrillTime(order) => drill::start(state, at, actor, order),
+            Command::RequestBaseJob(order) => bases::request(state, &order),
             Command::Expire(order) => expire::start(state, at, actor, order),
             Command::Discard(order) => expire::discard(state, at, actor, order),
             Command::Remove(order) => remove::start(state, at, actor, order),
@@ -112,7 +117,7 @@ impl Command {
 
     #[rustfmt::skip]
     pub fn describe(&self) -> Description<'_> {
-        use crate::access::role::Action::{ChangeCluster, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
+        use crate::access::role::Action::{ChangeCluster, ChangeGroup, ChangeTenant, CreateTenant, DeleteTenant, ExportTenant};
         // A command needs the permission `DeleteTenant` if it can destroy a tenant's data, either directly or by
         // making the data expire.
         match self {
@@ -139,7 +144,12 @@ impl Command {
                 Description::new(RELEASE_0_2, "store.copy_report", Requirement::Agent(&report.agent), Effect::Plain),
             Command::ReportWalArchive(report) =>
                 Description::new(RELEASE_0_1, "wal_archive.report", Requirement::Agent(&report.agent), Effect::Plain)
+                    .since_if(RELEASE_0_4, matches!(report.news, wal_archive::News::Bases(_)))
                     .detail(move || report.archive.folder()),
+            Command::RequestBaseJob(order) => {
+                let name = if order.job == bases::Job::Create { "base_backup.create" } else { "base_backup.verify" };
+                Description::new(RELEASE_0_4, name, on_fleet(ChangeGroup), Effect::Group(&order.group))
+            }
             Command::UpdatePolicy(order) => {
                 let requirement = Requirement::Action(DeleteTenant, order.tenant.as_ref());
                 let effect = if order.tenant.is_none() { Effect::AllTenants } else { Effect::Plain };
@@ -161,6 +171,11 @@ impl Command {
                 let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
                 Description::new(RELEASE_0_1, name, requirement, Effect::Plain)
                     .detail(move || order.operation.to_string())
+            }
+            Command::DrillTime(order) => {
+                let requirement = Requirement::PilotOr(ChangeTenant, Some(&order.tenant));
+                Description::new(RELEASE_0_4, "backup.drill", requirement, Effect::Plain)
+                    .detail(move || format!("{}, by time", order.operation))
             }
             Command::Expire(order) =>
                 Description::new(RELEASE_0_1, "backup.expire", Requirement::Pilot, Effect::Plain)

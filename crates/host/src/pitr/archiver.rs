@@ -55,6 +55,7 @@ async fn term(pitr: &Pitr) {
     loop {
         if syncing.is_empty() {
             request.report = former.take().or_else(|| writer.as_ref()?.report());
+            request.bases = writer.as_ref().and_then(Writer::bases_report);
             if let Some(Ok(deleted)) = deleting.try_join_next() {
                 request.deleted = deleted;
             }
@@ -99,6 +100,7 @@ async fn follow(
         known.store_has_backups = wanted.store_has_backups;
         known.store_has_archives = wanted.store_has_archives;
         known.copy.clone_from(&wanted.copy);
+        known.bases.clone_from(&wanted.bases);
         if known == wanted {
             return None;
         }

@@ -49,6 +49,7 @@ pub(super) struct Base {
     pub(super) stop_lsn: u64,
     /// The earliest time that this backup can be recovered to, in microseconds since the Unix epoch.
     pub(super) usable_from: i64,
+    pub(super) size_bytes: u64,
 }
 
 /// An unbroken sequence of WAL segments up to `last`, with the base backups that were taken during it.
@@ -145,6 +146,7 @@ mod tests {
             start: segment((timeline, start)),
             stop_lsn: stop * SEGMENT_BYTES + 100,
             usable_from: 0,
+            size_bytes: 0,
         };
         let bases: Vec<Base> = bases.iter().map(base).collect();
         let present = present.iter().copied().map(segment).collect();

@@ -19,7 +19,7 @@ use tracing::warn;
 
 use super::continuity::Base;
 use super::pgbackrest::PgBackRest;
-use super::{Pitr, archive_error, config};
+use super::{BASE_DAMAGED, Pitr, archive_error, config};
 use crate::store;
 
 /// After this long, a pass stops copying base backups and leaves the rest to the next pass. That way base backups do
@@ -27,7 +27,7 @@ use crate::store;
 const PASS_MAX: Duration = Duration::from_secs(60);
 const SEGMENTS_AT_ONCE: usize = 4;
 const DAY_MICROS: i64 = 86_400_000_000;
-const STORE_FAULTS: [&str; 3] = ["BACKUP_STORE", "WAL_ARCHIVE", "WAL_MISSING"];
+const STORE_FAULTS: [&str; 4] = ["BACKUP_STORE", "WAL_ARCHIVE", "WAL_MISSING", BASE_DAMAGED];
 const BACKUPS: &str = "backup/reeve/";
 const MANIFEST: &str = "backup.manifest";
 /// These files hold the repository's keys. They are copied last, in this order. So if the copy has `backup.info`, at
@@ -131,6 +131,14 @@ impl Sources {
         Ok(&self.repository)
     }
 
+    /// The warning for a recovery that used the copy because the original's base backups are damaged.
+    pub(super) fn warning(&self) -> Option<String> {
+        let damage = self.first_error.as_ref().filter(|error| error.code() == BASE_DAMAGED);
+        damage.map(|_| {
+            "the store's base backups for that time are damaged, so the store's copy was used".to_owned()
+        })
+    }
+
     /// Switches to the copy, if a copy exists and the error came from the store. The copy's WAL may end a little
     /// earlier than the original's.
     pub(super) fn fall_back(&mut self, error: Error) -> Result<(), Error> {
@@ -146,9 +154,9 @@ impl Sources {
     }
 }
 
-/// The same repository, in its store's copy.
+/// The same repository, in its store's copy. The registry records damaged base backups only for the original.
 fn in_copy(repository: &WalRepository) -> WalRepository {
-    WalRepository { store: repository.copy.clone(), copy: None, ..repository.clone() }
+    WalRepository { store: repository.copy.clone(), copy: None, bases: None, ..repository.clone() }
 }
 
 fn unfinished(is_current: bool) -> Copied {
@@ -297,6 +305,7 @@ mod tests {
                 start: Segment { timeline: 1, number: 1 },
                 stop_lsn: 0,
                 usable_from: day * DAY_MICROS,
+                size_bytes: 0,
             },
         );
         assert_eq!(retained(&bases, 30, 16 * DAY_MICROS), ["a", "b", "c", "d"]);

@@ -43,6 +43,7 @@ fn base_of(backup: &Backup) -> Option<Base> {
         stop_lsn: parse_lsn(&backup.lsn.stop)?,
         // pgBackRest rounds the stop time down to the second.
         usable_from: (backup.timestamp.stop + 1) * 1_000_000,
+        size_bytes: backup.size_bytes(),
     })
 }
 

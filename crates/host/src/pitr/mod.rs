@@ -8,6 +8,7 @@
 
 mod archiver;
 mod backlog;
+mod bases;
 mod clock;
 mod config;
 mod continuity;
@@ -36,6 +37,9 @@ use reeve_client::grpc::Api;
 use reeve_database::Error;
 
 use crate::handle::Host;
+
+/// The code of an error that a damaged base backup caused.
+const BASE_DAMAGED: &str = "BASE_BACKUP_DAMAGED";
 
 /// A handle to the archiving tasks and the scratch server. Cheap to clone.
 #[derive(Clone)]

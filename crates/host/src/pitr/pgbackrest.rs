@@ -7,11 +7,12 @@ use std::time::Duration;
 use reeve_database::server::settings::SessionSettings;
 use reeve_database::{Error, marks};
 use reeve_proto::v1::WalRepository;
+use reeve_storage::backup::pgbackrest::damage::{self, Verified};
 use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
-use super::{archive_error, config, unsupported};
+use super::{BASE_DAMAGED, archive_error, config, unsupported};
 use crate::config_files::archive_command::{REPOSITORY_FILE, WORKING_FOLDER, absolute};
 use crate::handle::Host;
 
@@ -130,6 +131,14 @@ impl PgBackRest {
         self.execute(&["expire"], "detail", FILE_TIMEOUT, |_| {}).await
     }
 
+    /// Reads every base backup and WAL segment.
+    pub(super) async fn verify(&self) -> Result<Verified, Error> {
+        let mut output = String::new();
+        let ran = self.execute(&damage::VERIFY, "off", FILE_TIMEOUT, |line| output += line).await;
+        let unreadable = || archive_error(format!("pgbackrest verify failed: {}", summary(&output)));
+        Verified::parse(&output).ok_or_else(|| ran.err().unwrap_or_else(unreadable))
+    }
+
     /// Fetches a WAL segment into the private folder. The caller must remove the fetched file.
     ///
     /// pgBackRest needs a data directory of the server that wrote the segment.
@@ -183,7 +192,11 @@ impl PgBackRest {
         }
         let errors = String::from_utf8_lossy(&errors);
         let why = summary(&errors.replace(WORKING_FOLDER, inside.unwrap_or(WORKING_FOLDER)));
-        Err(archive_error(format!("pgbackrest {name} failed ({status}): {why}")))
+        let why = format!("pgbackrest {name} failed ({status}): {why}");
+        match *name == "restore" && damage::is_damage(status.code(), &errors) {
+            true => Err(Error::permanent(BASE_DAMAGED, why)),
+            false => Err(archive_error(why)),
+        }
     }
 }
 

@@ -5,13 +5,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use reeve_client::grpc::Api;
 use reeve_convert::time;
 use reeve_database::progress::Progress;
 use reeve_database::provision::CANARY;
 use reeve_database::server::connect;
 use reeve_database::{Error, Server};
+use reeve_domain::backup::wal_archive::bases;
 use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
-use reeve_proto::v1::{GetWalRepositoryRequest, PointInTime, WalRepository};
+use reeve_proto::v1::{
+    BaseBackupReport, GetWalRepositoryRequest, PointInTime, SyncWalArchiveRequest, WalRepository,
+};
 use reeve_storage::backup::clock::{self, Check};
 use reeve_storage::backup::pgbackrest::replay::Stop;
 use reeve_storage::backup::pgbackrest::restore_args;
@@ -26,13 +30,15 @@ use super::pgbackrest::PgBackRest;
 use super::scratch::{self, Failure, Slot};
 use super::wal::{self, Mark};
 use super::writer::name_of;
-use super::{Pitr, archive_error, unsupported};
+use super::{BASE_DAMAGED, Pitr, archive_error, unsupported};
 use crate::disk;
 use crate::handle::Host;
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// How far the registry's clock may be ahead of this host's.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const STALLED: &str = "the group cannot archive its WAL at the moment (alert WalArchiveStalled)";
 
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)";
 
@@ -60,6 +66,8 @@ impl Drop for Recovered {
 
 struct Recovery<'a> {
     host: &'a Host,
+    api: &'a Api,
+    repository: &'a WalRepository,
     pgbackrest: PgBackRest,
     /// The database to recover. `None` recovers the entire server. In that case other steps do not share the scratch
     /// server.
@@ -69,8 +77,6 @@ struct Recovery<'a> {
     or_end: bool,
     /// Whether this server writes the archive.
     is_own: bool,
-    /// Whether the store has a copy. The copy is tried next if this recovery fails.
-    has_copy: bool,
     progress: &'a Progress,
 }
 
@@ -103,20 +109,21 @@ impl Pitr {
         let mut slot = self.wait_for_slot(progress).await;
         let mut sources = Sources::new(self.repository(point).await?);
         slot.occupy();
-        let reached = loop {
+        let mut reached = loop {
             let recovering = async {
                 let repository = sources.current()?;
                 let recovery = Recovery {
                     host,
+                    api: &self.api,
+                    repository,
                     pgbackrest: PgBackRest::configure(host, repository, scratch::folder(host)).await?,
                     database,
                     target,
                     or_end: point.or_end,
                     is_own: wal::is_archiving(host, &name_of(repository)),
-                    has_copy: repository.copy.is_some(),
                     progress,
                 };
-                recovery.run(&mut slot, name_of(repository)).await
+                recovery.run(&mut slot).await
             };
             let recovered = tokio::select! {
                 recovered = recovering => recovered,
@@ -127,6 +134,7 @@ impl Pitr {
                 Err(error) => sources.fall_back(error)?,
             }
         };
+        reached.warnings.extend(sources.warning());
         Ok(Recovered { server: scratch::server(host), reached, slot })
     }
 
@@ -153,9 +161,29 @@ impl Pitr {
 }
 
 impl Recovery<'_> {
-    async fn run(&self, slot: &mut Slot, repository: String) -> Result<Reached, Error> {
+    async fn run(&self, slot: &mut Slot) -> Result<Reached, Error> {
+        if !self.is_own {
+            return self.recover(slot, None).await;
+        }
+        if let Some(mark) = self.archive_newest_commits().await? {
+            return self.recover(slot, Some(mark)).await;
+        }
+        // Archiving is stalled, but the WAL that is already archived may reach the target.
+        let mut reached = self.recover(slot, None).await.map_err(|error| error.of(STALLED))?;
+        if self.target.is_none() {
+            reached.warnings.push(format!("{STALLED}, so the newest commits may be missing"));
+        }
+        Ok(reached)
+    }
+
+    /// `mark` is the commit that this server has just archived, if any.
+    async fn recover(&self, slot: &mut Slot, mark: Option<Mark>) -> Result<Reached, Error> {
         self.progress.begin("reading the WAL archive", 0, "");
-        let listing = self.list().await?;
+        let repository = name_of(self.repository);
+        let listing = match mark {
+            Some(mark) => self.pgbackrest.list_own(mark.segment).await?,
+            None => self.pgbackrest.list().await?,
+        };
         let own = self.host.installation().major_version().await?;
         if listing.postgres != own {
             return Err(unsupported(format!(
@@ -163,21 +191,22 @@ impl Recovery<'_> {
                 listing.postgres
             )));
         }
-        let (run, base) = self.choose(&listing)?;
+        let (run, newest) = self.choose(&listing)?;
         // PostgreSQL would mistake a gap for the end of the archive, and silently lose the commits after the gap.
         let gap = listing.gap_after(run).filter(|_| self.target.is_none());
-        if let Some(gap) = gap.as_ref().filter(|_| self.has_copy) {
+        // The store's copy may have the missing file, and is tried next.
+        if let Some(gap) = gap.as_ref().filter(|_| self.repository.copy.is_some()) {
             return Err(cut_short(gap, None));
         }
         let is_there =
             slot.complete.as_ref().is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
         let is_shared = self.target.is_none() && self.database.is_some() && !self.is_own;
+        let mut base = newest;
         if !(is_there && is_shared && slot.is_running()) {
-            let stop = self.target.map_or(Stop::End, Stop::Time);
-            self.restore_and_replay(slot, &listing, run, base, stop).await?;
+            base = self.replay_first_intact(slot, &listing, run, newest).await?;
             slot.complete = is_shared.then(|| (repository, run.last, Instant::now()));
         }
-        let warnings = match self.check_clock(slot, &listing, run).await {
+        let mut warnings = match self.check_clock(slot, &listing, run).await {
             Ok(check) => {
                 if let Some(lsn) = check.replay_to() {
                     self.restore_and_replay(slot, &listing, run, base, Stop::Lsn(lsn)).await?;
@@ -186,6 +215,11 @@ impl Recovery<'_> {
             }
             Err(error) => vec![format!("jumps of the server's clock were not checked: {error}")],
         };
+        if base != newest {
+            let (damaged, used) = (&newest.label, &base.label);
+            warnings
+                .push(format!("base backup {damaged} is damaged, so the older base backup {used} was used"));
+        }
         if let Some(gap) = gap {
             return Err(cut_short(&gap, slot.last_commit));
         }
@@ -203,12 +237,10 @@ impl Recovery<'_> {
         Ok(Reached { time: slot.last_commit.unwrap_or(base.usable_from), warnings })
     }
 
-    /// Lists the archive. If this server writes the archive, it first archives a commit that is later than the target,
-    /// because replay can stop at the target only if a later commit exists.
-    async fn list(&self) -> Result<Listing, Error> {
-        if !self.is_own {
-            return self.pgbackrest.list().await;
-        }
+    /// Archives a commit that is later than the target, because replay can stop at the target only if a later commit
+    /// exists. Returns `None` if archiving is stalled.
+    async fn archive_newest_commits(&self) -> Result<Option<Mark>, Error> {
+        self.progress.begin("waiting for the group's newest WAL to reach the store", 0, "");
         let mut mark = Mark::write(self.host).await?;
         let behind = self.target.map(|target| target.as_microsecond() - mark.time);
         if let Some(behind) = behind.and_then(|micros| u64::try_from(micros).ok()).map(Duration::from_micros)
@@ -227,12 +259,11 @@ impl Recovery<'_> {
         }
         while !mark.wait(self.host, WATCH_EVERY).await {
             if mark.is_stalled(self.host).await? {
-                // Archiving is stalled, but the WAL that is already archived may reach the target.
-                return self.pgbackrest.list().await;
+                return Ok(None);
             }
             self.progress.keep_alive();
         }
-        self.pgbackrest.list_own(mark.segment).await
+        Ok(Some(mark))
     }
 
     /// Checks before a long replay whether the archive reaches the target time.
@@ -280,6 +311,64 @@ impl Recovery<'_> {
         found.ok_or_else(|| wal_missing("the store has no usable base backup from before that time"))
     }
 
+    /// Restores `newest` and replays the WAL. While the base backup turns out to be damaged, tries the run's next one.
+    /// Returns the base backup that was used.
+    async fn replay_first_intact<'a>(
+        &self,
+        slot: &mut Slot,
+        listing: &Listing,
+        run: &'a Run,
+        newest: &Base,
+    ) -> Result<&'a Base, Error> {
+        let stop = self.target.map_or(Stop::End, Stop::Time);
+        let known =
+            self.repository.bases.as_ref().map(|orders| orders.damaged.as_slice()).unwrap_or_default();
+        let mut first_error = None;
+        for base in fallback_order(&run.bases, newest, known) {
+            match self.restore_and_replay(slot, listing, run, base, stop).await {
+                Ok(()) => return Ok(base),
+                Err(error) if error.code() == BASE_DAMAGED => {
+                    self.report_damage(base, &error).await?;
+                    first_error.get_or_insert(error.of(format!("base backup {} is damaged", base.label)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let why = first_error.map(|error| error.to_string()).unwrap_or_default();
+        // This server now takes a new base backup. The end of the archive can be restored from that backup.
+        Err(match self.is_own && self.target.is_none() && self.database.is_some() {
+            true => Error::retry(BASE_DAMAGED, format!("waiting for a new base backup: {why}")),
+            false => Error::permanent(BASE_DAMAGED, format!("no base backup for that time is intact: {why}")),
+        })
+    }
+
+    /// Tells the registry about a damaged base backup. Fails instead if the store is down or the backup has expired,
+    /// because the backup's files are then missing for that reason.
+    async fn report_damage(&self, base: &Base, error: &Error) -> Result<(), Error> {
+        if !self.pgbackrest.bases().await?.contains(base) {
+            return Err(archive_error(format!("base backup {} expired while it was read", base.label)));
+        }
+        warn!(%error, label = base.label, "a base backup is damaged");
+        if self.repository.bases.is_none() {
+            return Ok(());
+        }
+        let report = BaseBackupReport {
+            archive: self.repository.archive.clone(),
+            damaged: vec![base.label.clone()],
+            ..BaseBackupReport::default()
+        };
+        let request = SyncWalArchiveRequest { bases: Some(report), ..SyncWalArchiveRequest::default() };
+        let mut agents = self.api.agents();
+        let sent = tokio::time::timeout(REPORT_TIMEOUT, agents.sync_wal_archive(request)).await;
+        if !matches!(sent, Ok(Ok(_))) {
+            warn!(
+                label = base.label,
+                "the registry did not record the damage; run `reeve backup base verify`"
+            );
+        }
+        Ok(())
+    }
+
     /// Restores `base`, and replays the WAL up to `stop`.
     ///
     /// Normally only the tenant's databases are restored. But if a lost group's archive is replayed to its end, all
@@ -294,7 +383,9 @@ impl Recovery<'_> {
     ) -> Result<(), Error> {
         let mut only = Vec::new();
         if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
-            only = self.pgbackrest.databases(base).await?;
+            // The list cannot be read from a damaged manifest. All databases are then restored, and pgBackRest's exit
+            // code tells whether the cause is damage.
+            only = self.pgbackrest.databases(base).await.unwrap_or_default();
             // Match by prefix, to include the side databases that restores and moves load. A side database may have
             // been renamed to the tenant's database after the backup. Also include the unused canary database,
             // because an empty list would restore all databases.
@@ -345,6 +436,14 @@ impl Recovery<'_> {
     }
 }
 
+/// The base backups up to `newest`, in the order in which a recovery tries them: newest first, but those that are known
+/// to be damaged last. A damaged one may still work, because a recovery reads only one tenant's files.
+fn fallback_order<'a>(all: &'a [Base], newest: &Base, damaged: &[String]) -> Vec<&'a Base> {
+    let mut order: Vec<&Base> = all.iter().rev().skip_while(|base| *base != newest).collect();
+    order.sort_by_key(|base| bases::is_among(damaged, &base.label));
+    order
+}
+
 /// The error for a target beyond the archive's end. `end` is the time of the run's last transaction, if known.
 fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     if let Some(gap) = listing.gap_after(run) {
@@ -386,5 +485,27 @@ async fn watch_disk(host: &Host) -> Error {
             return Error::permanent("NO_SPACE", why);
         }
         tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_storage::backup::wal::Segment;
+
+    use super::*;
+
+    #[test]
+    fn base_backups_that_are_known_to_be_damaged_are_tried_last() {
+        let all = ["1F", "1F_2D", "3F", "3F_4D", "5F"].map(|label| Base {
+            label: label.to_owned(),
+            is_full: label.ends_with('F'),
+            start: Segment { timeline: 1, number: 1 },
+            stop_lsn: 0,
+            usable_from: 0,
+            size_bytes: 0,
+        });
+        let order = fallback_order(&all, &all[3], &["3F".to_owned()]);
+        let labels: Vec<&str> = order.iter().map(|base| base.label.as_str()).collect();
+        assert_eq!(labels, ["1F_2D", "1F", "3F_4D", "3F"]);
     }
 }

@@ -8,7 +8,7 @@ use reeve_convert::time::from_micros;
 use reeve_database::Error;
 use reeve_database::backoff::Backoff;
 use reeve_domain::backup::wal_archive::RANGES_MAX;
-use reeve_proto::v1::{TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
+use reeve_proto::v1::{BaseBackupReport, TimeRange, WalArchiveContents, WalArchiveReport, WalRepository};
 use reeve_storage::backup::Expected;
 use reeve_storage::backup::pgbackrest::ROOT;
 use reeve_storage::backup::wal::Segment;
@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::bases::Bases;
 use super::clock::ClockWatch;
 use super::continuity::Base;
 use super::listing::Listing;
@@ -61,6 +62,9 @@ pub(super) struct Writer {
     gap_times: BTreeMap<Segment, Option<i64>>,
     /// The running base backup, if any. Dropping the set stops the backup.
     backup: JoinSet<Result<(), Error>>,
+    /// The number of the operator's request that the running base backup answers.
+    backup_request: Option<u64>,
+    bases: Bases,
     backup_pause: Backoff,
     backup_error: Option<Error>,
     error: Option<Error>,
@@ -82,6 +86,8 @@ impl Writer {
             listed: None,
             gap_times: BTreeMap::new(),
             backup: JoinSet::new(),
+            backup_request: None,
+            bases: Bases::default(),
             backup_pause: backup_pause(),
             backup_error: None,
             error: None,
@@ -105,6 +111,12 @@ impl Writer {
             contents: self.contents.clone(),
             error: error.map(Error::to_string).unwrap_or_default(),
         })
+    }
+
+    /// The report about the base backups. `None` while the registry does not accept such a report.
+    pub(super) fn bases_report(&self) -> Option<BaseBackupReport> {
+        let archive = self.repository.archive.clone();
+        self.repository.bases.is_some().then(|| BaseBackupReport { archive, ..self.bases.report.clone() })
     }
 
     pub(super) fn list_soon(&mut self) {
@@ -173,6 +185,10 @@ impl Writer {
         }
         wal::start_archiving(&self.host, &name_of(&self.repository))?;
         self.collect_backup();
+        if self.bases.follow(self.repository.bases.clone().unwrap_or_default()) {
+            self.list_soon();
+        }
+        self.bases.verify_if_due(&pgbackrest);
         let Some(mark) = self.mark(&pgbackrest).await? else {
             return Ok(());
         };
@@ -183,6 +199,7 @@ impl Writer {
             let now = jiff::Timestamp::now().as_microsecond();
             self.contents = Some(self.contents_of(&pgbackrest, &listing, now).await?);
             self.listed = Some(Instant::now());
+            self.bases.listed(&listing.bases);
             self.back_up_if_due(pgbackrest, &listing, now);
         }
         self.extend_to(&mark);
@@ -290,11 +307,13 @@ impl Writer {
     fn back_up_if_due(&mut self, pgbackrest: PgBackRest, listing: &Listing, now: i64) {
         let growing = listing.continuity.runs.last().filter(|run| run.gap.is_none());
         let usable = growing.and_then(|run| run.bases.last());
-        let Some(kind) = due_backup(&listing.bases, usable, self.repository.keep_days, now) else {
+        let wanted = self.bases.wants_full(&listing.bases).then_some("full");
+        let Some(kind) = wanted.or(due_backup(&listing.bases, usable, self.repository.keep_days, now)) else {
             self.backup_error = None;
             return;
         };
         info!(kind, "taking a base backup");
+        self.backup_request = self.bases.open_request();
         self.backup.spawn(async move {
             let args = ["backup", "--type", kind, "--exclude=log/", "--exclude=reeve_server.key"];
             pgbackrest.copy(&args, || {}).await
@@ -302,7 +321,12 @@ impl Writer {
     }
 
     fn collect_backup(&mut self) {
-        match self.backup.try_join_next().map(|ended| ended.map_err(archive_error)?) {
+        let ended: Option<Result<(), Error>> =
+            self.backup.try_join_next().map(|ended| ended.map_err(archive_error)?);
+        if let Some((request, ended)) = self.backup_request.zip(ended.as_ref()) {
+            self.bases.backup_ended(request, ended.as_ref().err());
+        }
+        match ended {
             Some(Ok(())) => {
                 info!("the base backup is complete");
                 (self.backup_error, self.backup_pause) = (None, backup_pause());
@@ -372,6 +396,7 @@ mod tests {
             start: Segment { timeline: 1, number: 1 },
             stop_lsn: 0,
             usable_from: 0,
+            size_bytes: 0,
         };
         let all = std::slice::from_ref(&full);
         assert_eq!(due_backup(&[], None, 7, 0), Some("full"));

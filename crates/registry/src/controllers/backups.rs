@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reeve_consensus::threads;
 use reeve_domain::backup::mask::copy::{self, ExpireCopy};
+use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, schedule};
 use reeve_domain::{Command, OperationId, TenantId};
 use tokio::time::Instant;
@@ -35,7 +36,13 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
             });
             let scheduled = schedule::plan(state, &agents, now).into_iter();
             let scheduled = scheduled.map(|due| (due.tenant.clone(), due.command(operation())));
-            expired.chain(scheduled).collect::<Vec<_>>()
+            let by_time = drill::due(state, now).into_iter().map(|tenant| {
+                let micros = Some(now.0 as i64 * 1_000);
+                let order =
+                    drill::Start { tenant: tenant.clone(), operation: operation(), micros, scheduled: true };
+                (tenant.clone(), backup::Command::DrillTime(order))
+            });
+            expired.chain(scheduled).chain(by_time).collect::<Vec<_>>()
         });
         let due = due.await.unwrap_or_default();
         rounds.set_pause((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));

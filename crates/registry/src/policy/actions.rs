@@ -264,7 +264,10 @@ fn row(rpc: Rpc) -> Row {
         Rpc::SchemaDeleteSchema => change(PushSchema, "schema.delete", "delete an unused schema channel"),
 
         Rpc::BackupListBackups | Rpc::BackupListSummaries | Rpc::BackupGetEvacuation => plain(ReadTenant),
-        Rpc::BackupListStores | Rpc::BackupGetStoreCheck => plain(ReadGroup),
+        Rpc::BackupListStores | Rpc::BackupGetStoreCheck | Rpc::BackupListBaseBackups => plain(ReadGroup),
+        Rpc::BackupCreateBaseBackup => change(ChangeGroup, "base_backup.create", "take a base backup of the group of {}"),
+        Rpc::BackupVerifyBaseBackups =>
+            change(ChangeGroup, "base_backup.verify", "verify the base backups of the group of {}"),
         Rpc::BackupAddStore => change(ChangeCluster, "store.add", "add or change a backup store"),
         Rpc::BackupRemoveStore =>
             Row::new(ChangeCluster, "store.remove", &[CHANGE, DESTROY], "remove a backup store of {}"),

@@ -23,6 +23,7 @@ pub struct BackupMetrics {
     pub(super) longest_drill: GaugeTable<1>,
     pub(super) failed_restores: GaugeTable<1>,
     pub(super) wal_up_to_date: GaugeTable<1>,
+    pub(super) base_damaged: GaugeTable<1>,
 }
 
 /// The totals over all tenants of one group.
@@ -36,6 +37,7 @@ struct Totals {
     drills_failed: i64,
     failed_restores: i64,
     longest_drill_ms: Option<u64>,
+    has_damaged_base: bool,
 }
 
 impl BackupMetrics {
@@ -66,6 +68,11 @@ impl BackupMetrics {
                 "Duration of the slowest restore drill that passed, rounded up; only each tenant's last drill counts; absent if none of these drills passed",
             ),
             failed_restores: add(to, "restores_failed", "Tenants whose last restore failed"),
+            base_damaged: add(
+                to,
+                "base_backup_damaged",
+                "1 from when a damaged base backup is found until a new full base backup is finished",
+            ),
             wal_up_to_date: add(
                 to,
                 "wal_archive_up_to_date",
@@ -94,6 +101,7 @@ impl BackupMetrics {
         self.drills.show(drills.collect());
         self.stored_bytes.show(stored_bytes(state));
         self.copy_lag.show(copy_lag(state, now));
+        self.base_damaged.show(by_group(|totals| Some(i64::from(totals.has_damaged_base))));
         self.wal_up_to_date.show(wal_archives(state, now));
     }
 }
@@ -117,6 +125,12 @@ fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
             Some(_) => totals.drills_failed += 1,
             None => {}
         }
+    }
+    for group in state.groups.values() {
+        let totals = groups.entry(&group.name).or_default();
+        let written = wal_archive::written(state, group).filter(|_| !group.fenced);
+        totals.has_damaged_base = written.is_some_and(|archive| archive.bases.needs_replacement());
+        totals.drills_failed += i64::from(wal_archive::drill::failure(state, group).is_some());
     }
     for (group, ..) in alert_rules::backups::failed_restores(state, now) {
         groups.entry(group).or_default().failed_restores += 1;
@@ -147,7 +161,7 @@ fn wal_archives(state: &State, now: Stamp) -> BTreeMap<Labels<1>, i64> {
     let archiving = groups.filter(|group| wal_archive::wanted(state, group, 0).is_some());
     let rows = archiving.map(|group| {
         let newest = wal_archive::of(state, &group.name).last();
-        let is_up_to_date = newest.is_some_and(|archive| archive.is_up_to_date(state, now));
+        let is_up_to_date = newest.is_some_and(|archive| archive.reaches_present(state, now));
         (label("group", &group.name), i64::from(is_up_to_date))
     });
     rows.collect()

@@ -193,6 +193,7 @@ fn page() -> String {
         &backups.longest_drill,
         &backups.failed_restores,
         &backups.wal_up_to_date,
+        &backups.base_damaged,
     ] {
         gauge.show(one("group", "vn-1"));
     }

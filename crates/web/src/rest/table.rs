@@ -77,6 +77,9 @@ pub(super) const ROUTES: &[(Rpc, &str)] = &[
     (BackupRecoverGroup, "POST /v1/groups/{group}/recover"),
     (BackupGetEvacuation, "GET /v1/groups/{group}/evacuation"),
     (BackupCancelEvacuation, "POST /v1/groups/{group}/evacuation/cancel"),
+    (BackupListBaseBackups, "GET /v1/base-backups"),
+    (BackupCreateBaseBackup, "POST /v1/groups/{group}/base-backups"),
+    (BackupVerifyBaseBackups, "POST /v1/groups/{group}/base-backups/verify"),
 
     (GroupListRegions, "GET /v1/regions"),
     (GroupCreateRegion, "POST /v1/regions"),

@@ -137,7 +137,7 @@ fn add_store() -> RpcSpec {
     change("BackupService/AddStore", base, Reason::RegionUnknown, fields)
 }
 
-fn lists() -> [RpcSpec; 3] {
+fn lists() -> [RpcSpec; 4] {
     let list = |call, base, fields| RpcSpec {
         call,
         who: Caller::Admin,
@@ -147,12 +147,13 @@ fn lists() -> [RpcSpec; 3] {
     };
     [
         list("BackupService/ListStores", json!({}), Vec::new()),
+        list("BackupService/ListBaseBackups", json!({}), vec![("group", EMPTY_OR_NOT)]),
         list("BackupService/ListSummaries", json!({}), all([page(), vec![("overdue_only", ANY)]])),
         list("BackupService/ListBackups", json!({"tenant": "cho-ray"}), vec![("tenant", NEVER)]),
     ]
 }
 
-fn of_a_group() -> [RpcSpec; 5] {
+fn of_a_group() -> [RpcSpec; 7] {
     let unknown = |call, mut base: Value, fields| {
         base["group"] = json!("nowhere");
         change(call, base, Reason::GroupNotFound, all([vec![("group", NEVER)], fields]))
@@ -183,6 +184,8 @@ fn of_a_group() -> [RpcSpec; 5] {
             ]),
         ),
         unknown("BackupService/CancelEvacuation", json!({}), Vec::new()),
+        unknown("BackupService/CreateBaseBackup", json!({}), Vec::new()),
+        unknown("BackupService/VerifyBaseBackups", json!({}), Vec::new()),
         unknown(
             "BackupService/RecoverGroup",
             json!({"toGroup": "vn-1", "tenants": ["cho-ray"], "confirm": "nowhere"}),
@@ -237,7 +240,16 @@ fn of_a_tenant() -> Vec<RpcSpec> {
             vec![("accept_differences", ANY), ("accept_row_differences", ANY)],
         ),
         unknown("BackupService/SetLegalHold", json!({"hold": true}), vec![("hold", ANY), ("reason", REASON)]),
-        unknown("BackupService/VerifyBackup", json!({}), vec![("backup", EMPTY_OR_NOT), ("drill", ANY)]),
+        unknown(
+            "BackupService/VerifyBackup",
+            json!({}),
+            vec![
+                ("backup", EMPTY_OR_NOT),
+                ("drill", ANY),
+                ("time", FieldKind::Length(is_time)),
+                ("latest_time", ANY),
+            ],
+        ),
         confirmed(
             "BackupService/RemoveBackup",
             json!({"backup": "b_0123456789abcdef"}),
@@ -367,6 +379,7 @@ fn of_agents() -> [RpcSpec; 4] {
                     // The registry accepts any text here. It truncates the text and makes it printable.
                     ("report.error", FieldKind::Text(|_| true)),
                     ("deleted", FieldKind::Part(None)),
+                    ("bases.*", ANY),
                 ],
                 archive_fields("report.archive"),
                 archive_fields("deleted"),

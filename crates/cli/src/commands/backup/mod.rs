@@ -1,5 +1,7 @@
 //! `reeve backup`: takes, lists and verifies tenants' backups.
 
+mod base;
+mod base_views;
 mod extract;
 mod policy;
 mod remove;
@@ -13,6 +15,7 @@ use reeve_client::v1;
 use reeve_proto::paging;
 
 use crate::args::dry_run::{DryRunArgs, finish};
+use crate::args::timestamp::TimeArg;
 use crate::failure::{Exit, Failure, refused};
 use crate::output::Freshness;
 use crate::session::Session;
@@ -47,6 +50,9 @@ enum Verb {
     Extract(Box<extract::Extract>),
     RestoreServer(Box<restore_server::RestoreServer>),
     Policy(policy::Policy),
+    /// List, take and verify the groups' base backups, which restores by time start from
+    #[command(subcommand)]
+    Base(base::Verb),
     /// Add, list and remove the folders and buckets that hold backups
     #[command(subcommand)]
     Store(store::Verb),
@@ -87,7 +93,7 @@ impl Which {
 /// Read a backup back, and check that every byte is as it was written
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup verify cho-ray\n  reeve backup verify cho-ray b_0123456789abcdef --drill"
+    after_help = "Examples:\n  reeve backup verify cho-ray\n  reeve backup verify cho-ray b_0123456789abcdef --drill\n  reeve backup verify cho-ray --drill --time latest"
 )]
 struct Verify {
     #[command(flatten)]
@@ -97,6 +103,11 @@ struct Verify {
     /// `reeve tenant status` shows the result.
     #[arg(long)]
     drill: bool,
+    /// Drill a restore to this time, such as '10m ago' or `latest`, instead of a backup.
+    ///
+    /// The drill reads a base backup and the WAL. `reeve backup base ls` shows the result.
+    #[arg(long, requires = "drill", conflicts_with_all = ["id", "backup"], value_name = "TIME")]
+    time: Option<TimeArg>,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
@@ -119,6 +130,7 @@ pub async fn run(backup: Backup, session: &Session) -> Result<(), Failure> {
         Verb::Extract(args) => extract::run(*args, session).await,
         Verb::RestoreServer(args) => restore_server::run(*args, session).await,
         Verb::Policy(args) => policy::run(args, session).await,
+        Verb::Base(verb) => base::run(verb, session).await,
         Verb::Store(verb) => store::run(verb, session).await,
     }
 }
@@ -137,12 +149,18 @@ async fn create(args: Create, session: &Session) -> Result<(), Failure> {
 
 async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     let (backup, tenant) = (args.which.backup(), args.which.tenant);
-    let would = format!("backup {backup} of {tenant} would be verified");
+    let would = match args.time {
+        Some(_) => format!("a restore by time of {tenant} would be drilled"),
+        None => format!("backup {backup} of {tenant} would be verified"),
+    };
+    let time = args.time.as_ref().and_then(TimeArg::fixed).map(|time| time.to_wire());
     let request = v1::VerifyBackupRequest {
         request_id: session.request_id(),
         tenant,
         backup,
         drill: args.drill,
+        time,
+        latest_time: args.time.is_some() && time.is_none(),
         validate_only: args.trial.dry_run,
     };
     let response = session.api()?.backups().verify_backup(session.ask(request)).await;

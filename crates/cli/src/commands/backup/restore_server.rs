@@ -213,6 +213,8 @@ impl From<reeve_restore::Error> for Failure {
             Error::Unreadable => failed(message)
                 .fix("give the root.key of the cluster that wrote the archive, and do not rename the archive's folder"),
             Error::NoBaseBackup(_) => failed(message).fix("check that PostgreSQL's user can read the store"),
+            Error::Damaged(_) => failed(message)
+                .fix("no older base backup is intact; if the store has a copy, give the copy's URL instead"),
             Error::TimeNotReached => failed(message).fix(
                 "choose an earlier time, or leave out --time to see how far the archive can be replayed",
             ),

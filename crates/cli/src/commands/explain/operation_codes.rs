@@ -36,6 +36,12 @@ pub(super) const CODES: &[Row] = &[
          restore --backup` does not need the WAL archive.",
     ),
     (
+        "BASE_BACKUP_DAMAGED",
+        "Every base backup from which that time could be restored has a missing, changed or unreadable file.",
+        "Choose a time that `reeve backup ls TENANT` shows, or restore a backup. For a lost group, add \
+         --from-backups. `reeve backup base ls` lists the damaged base backups.",
+    ),
+    (
         "WAL_MISSING",
         "Recovery cannot reach the requested time, because a WAL segment or a base backup is missing from the store.",
         "Choose a time that `reeve backup ls TENANT` shows, or restore a backup.",

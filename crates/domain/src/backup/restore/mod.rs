@@ -361,7 +361,7 @@ impl Source {
         Source::Backup { backup: backup.at.clone(), data_time: backup.data_time }
     }
 
-    fn at(
+    pub(super) fn at(
         state: &State,
         now: Stamp,
         tenant: &TenantId,

@@ -41,7 +41,8 @@ pub struct Part<'a> {
     pub range: Range,
     /// The range extends to the present and is still growing.
     pub is_open: bool,
-    /// False if the range lies after the last report about the archive. The archive may or may not cover such a range.
+    /// False if the range lies after the last report about the archive, or if all of its base backups are damaged. A
+    /// restore from a damaged base backup may still succeed: it reads only one tenant's files, and tries the store's copy.
     pub is_confirmed: bool,
     /// The range includes the current end of the archive.
     pub holds_end: bool,
@@ -115,7 +116,12 @@ fn parts<'a>(
                     database,
                 })
             };
-            parts.extend(part(range.from, until, true));
+            let intact = archive.bases.intact_from(range.from, until);
+            if let Some(intact) = intact.filter(|intact| *intact > range.from) {
+                let damaged = part(range.from, Stamp(intact.0 - 1), false);
+                parts.extend(damaged.map(|part| Part { is_open: false, holds_end: false, ..part }));
+            }
+            parts.extend(part(intact.unwrap_or(range.from), until, intact.is_some()));
             parts.extend(may_reach.and_then(|end| part(until.plus_millis(1), end, false)));
         }
     }
@@ -130,7 +136,10 @@ pub fn why_closed(state: &State, tenant: &Tenant, now: Stamp) -> Option<String> 
     }
     let newest = wal_archive::of(state, &group.name).last();
     let why = match newest {
-        Some(archive) if archive.is_up_to_date(state, now) => return None,
+        Some(archive) if archive.reaches_present(state, now) => return None,
+        Some(archive) if archive.is_up_to_date(state, now) => {
+            format!("the base backups of group {} are damaged, and a new one is not finished", group.name)
+        }
         _ if wal_archive::wanted(state, group, 0).is_none() => {
             format!("region {} has no backup store with --pitr-days above 0", group.region)
         }

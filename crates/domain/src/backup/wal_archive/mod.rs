@@ -4,18 +4,23 @@
 //! when the WAL key is replaced. It also begins a new archive after a forced failover, because the new primary may
 //! reuse a timeline number. The same applies after a primary went back in time.
 
+pub mod bases;
 pub mod deleted_tenants;
+pub mod drill;
 
 use serde::{Deserialize, Serialize};
 
+use super::restore::{Restore, Source};
 use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
 use crate::cluster::version;
 use crate::group::Group;
 use crate::group::external::features::{self, Feature};
 use crate::group::replication::Cause;
 use crate::ids::{Epoch, Stamp};
+use crate::machine::operation::{self, Task};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
+use crate::relocation::whole_server::ServerRestore;
 use crate::values::Name;
 
 /// If an archive has only grown, its status is written to the Raft log at this interval.
@@ -59,6 +64,10 @@ pub struct Archive {
     /// Why WAL or a base backup cannot be archived.
     pub error: Option<String>,
     pub reported: Stamp,
+    #[serde(default, skip_serializing_if = "bases::Bases::is_empty")]
+    pub bases: bases::Bases,
+    #[serde(default, skip_serializing_if = "drill::Drills::is_empty")]
+    pub drills: drill::Drills,
 }
 
 /// An archive's contents, as the agent listed them.
@@ -100,6 +109,7 @@ pub enum News {
         error: Option<String>,
     },
     Deleted,
+    Bases(Box<bases::Report>),
 }
 
 impl ArchiveRef {
@@ -125,6 +135,12 @@ pub fn passphrase_purpose(folder: &str) -> String {
 }
 
 impl Archive {
+    /// An archive about which nothing has been reported.
+    pub(crate) fn unlisted(at: ArchiveRef, keep_days: u32, reported: Stamp) -> Archive {
+        let (bases, drills) = Default::default();
+        Archive { at, keep_days, contents: None, error: None, reported, bases, drills }
+    }
+
     /// The restorable time ranges, as last reported.
     pub fn ranges(&self) -> &[Range] {
         self.contents.as_ref().map_or(&[], |contents| &contents.ranges)
@@ -164,6 +180,12 @@ impl Archive {
     /// Whether every commit so far is in the archive, or can be archived at once.
     pub fn is_up_to_date(&self, state: &State, now: Stamp) -> bool {
         self.is_reported_on(state) && self.was_growing() && now.millis_since(self.reported) < STALE_MS
+    }
+
+    /// Whether the archive is up to date, and has an intact base backup from which the present can be restored.
+    pub fn reaches_present(&self, state: &State, now: Stamp) -> bool {
+        self.is_up_to_date(state, now)
+            && self.ranges().last().is_none_or(|last| self.bases.intact_from(last.from, now).is_some())
     }
 
     /// Whether the group still writes this archive, the group is open, and its primary is sending heartbeats.
@@ -213,6 +235,22 @@ pub(crate) fn is_written(state: &State, group: &Group, at: &ArchiveRef) -> bool 
     is_newest && wanted(state, group, at.system_identifier).as_ref() == Some(at)
 }
 
+/// The archive that a group writes, once its primary has reported on that archive.
+pub fn written<'a>(state: &'a State, group: &Group) -> Option<&'a Archive> {
+    of(state, &group.name).last().filter(|archive| is_written(state, group, &archive.at))
+}
+
+/// Whether an agent has an open step that reads an archive.
+pub fn is_read_by(state: &State, at: &ArchiveRef, agent: &Name) -> bool {
+    operation::assigned_to(state, agent).any(|operation| match operation.task.as_deref() {
+        Some(Task::Restore(Restore { source, .. })) => {
+            matches!(source, Source::Archive { archive, .. } | Source::Server(ServerRestore { archive, .. }) if archive == at)
+        }
+        Some(Task::TimeDrill(drill)) => drill.archive == *at,
+        _ => false,
+    })
+}
+
 /// One of a group's archives that is no longer written and has expired.
 pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Archive> {
     let mut former = of(state, &group.name)
@@ -226,8 +264,13 @@ pub fn expired<'a>(state: &'a State, group: &Group, now: Stamp) -> Option<&'a Ar
 /// passed since the last recorded report.
 pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
     let newest = of(state, &report.archive.group).last();
-    let News::Status { contents, error } = &report.news else {
-        return find(state, &report.archive).is_some();
+    let (contents, error) = match &report.news {
+        News::Status { contents, error } => (contents, error),
+        News::Deleted => return find(state, &report.archive).is_some(),
+        News::Bases(news) => {
+            let known = find(state, &report.archive);
+            return known.is_some_and(|known| known.bases.after(news, now) != known.bases);
+        }
     };
     let Some(known) = newest.filter(|known| known.at == report.archive) else {
         return true;
@@ -251,11 +294,20 @@ pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
 
 pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
     let group = state.group(&report.archive.group)?;
-    group.check_primary(state, &report.agent)?;
+    // Another group's primary restores the archive of a lost group, and may find damage in it.
+    let is_from_restore = matches!(&report.news, News::Bases(news) if news.is_from_restore());
+    if !(is_from_restore && is_read_by(state, &report.archive, &report.agent)) {
+        group.check_primary(state, &report.agent)?;
+    }
     let (mut archives, name) = (of(state, &group.name).to_vec(), group.name.clone());
     let position = archives.iter().position(|known| known.at == report.archive);
     let known = position.map(|position| archives.remove(position));
     match report.news {
+        News::Bases(news) => {
+            return Ok(edit(state, &report.archive, |archive| {
+                archive.bases = archive.bases.after(&news, at)
+            }));
+        }
         News::Deleted if known.is_none() => return Ok(Change::none()),
         News::Deleted => {}
         News::Status { contents, .. }
@@ -270,17 +322,31 @@ pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
                 None => return Ok(Change::none()),
             }
         }
-        News::Status { contents, error } => archives.push(Archive {
-            keep_days: store::get(state, &report.archive.store)?.pitr_days,
-            at: report.archive,
-            contents: contents.or(known.and_then(|known| known.contents)),
-            error,
-            reported: at,
-        }),
+        News::Status { contents, error } => {
+            let keep_days = store::get(state, &report.archive.store)?.pitr_days;
+            let mut archive = known.unwrap_or_else(|| Archive::unlisted(report.archive, keep_days, at));
+            archive.contents = contents.or(archive.contents);
+            archives.push(Archive { keep_days, error, reported: at, ..archive });
+        }
     }
     set(state, &name, archives);
     deleted_tenants::forget_expired(state);
-    Ok(Change::of(format!("{RESOURCE_PREFIX}wal/{name}")).with_group(&name))
+    Ok(changed(&name))
+}
+
+/// Changes one archive, if the registry knows that archive.
+fn edit(state: &mut State, at: &ArchiveRef, change: impl FnOnce(&mut Archive)) -> Change {
+    let mut archives = of(state, &at.group).to_vec();
+    let Some(archive) = archives.iter_mut().find(|archive| archive.at == *at) else {
+        return Change::none();
+    };
+    change(archive);
+    set(state, &at.group, archives);
+    changed(&at.group)
+}
+
+fn changed(group: &Name) -> Change {
+    Change::of(format!("{RESOURCE_PREFIX}wal/{group}")).with_group(group)
 }
 
 /// Whether a store is known to hold an archive. If so, an empty folder means that the store is not mounted.

@@ -210,8 +210,7 @@ fn update_archives(state: &mut State, store: &Store, inventory: &Inventory) -> V
             continue;
         }
         let group = at.group.clone();
-        let archive =
-            Archive { at, keep_days: store.pitr_days, contents: None, error: None, reported: state.clock };
+        let archive = Archive::unlisted(at, store.pitr_days, state.clock);
         state.wal_archives.entry(group).or_default().push(archive);
     }
     for (group, mut archives) in state.wal_archives.clone() {

@@ -35,6 +35,7 @@ pub enum Task {
     Trial(migration::trial::Trial),
     PlanMove(relocation::online::plan::PlanMove),
     Maintain(crate::tenant::maintenance::task::Maintain),
+    TimeDrill(backup::wal_archive::drill::TimeDrill),
 }
 
 /// The result of a step.
@@ -87,6 +88,7 @@ macro_rules! with_workflow {
             Task::Trial($workflow) => $call,
             Task::PlanMove($workflow) => $call,
             Task::Maintain($workflow) => $call,
+            Task::TimeDrill($workflow) => $call,
         }
     };
 }

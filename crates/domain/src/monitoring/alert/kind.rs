@@ -116,11 +116,13 @@ pub enum Kind {
     ServerReverted,
     /// A group's server or WAL archive has a tenant database that the restored registry does not know.
     UnknownDatabase,
+    /// A base backup is damaged, and no full base backup has been taken since.
+    BaseBackupDamaged,
 }
 
 impl Kind {
     /// Every kind, the most severe first.
-    pub const ALL: [Kind; 53] = [
+    pub const ALL: [Kind; 54] = [
         Kind::GroupWithoutPrimary,
         Kind::ServerReverted,
         Kind::AgentSilent,
@@ -141,6 +143,7 @@ impl Kind {
         Kind::RestoreFailed,
         Kind::RestoreDrillFailed,
         Kind::WalArchiveStalled,
+        Kind::BaseBackupDamaged,
         Kind::WalSegmentMissing,
         Kind::BackupStoreMissing,
         Kind::BackupCopyBehind,
@@ -232,6 +235,7 @@ impl Kind {
             Kind::RestoreFailed => "RestoreFailed",
             Kind::WalArchiveStalled => "WalArchiveStalled",
             Kind::WalSegmentMissing => "WalSegmentMissing",
+            Kind::BaseBackupDamaged => "BaseBackupDamaged",
         }
     }
 
@@ -289,7 +293,7 @@ impl Kind {
             | Kind::MoveStalled
             | Kind::EmergencyAccess
             | Kind::KeyProviderFailing => RELEASE_0_3,
-            Kind::ServerReverted | Kind::UnknownDatabase => RELEASE_0_4,
+            Kind::ServerReverted | Kind::UnknownDatabase | Kind::BaseBackupDamaged => RELEASE_0_4,
         }
     }
 
@@ -314,6 +318,7 @@ impl Kind {
             | Kind::QuotaReached
             | Kind::RestoreFailed
             | Kind::WalArchiveStalled
+            | Kind::BaseBackupDamaged
             | Kind::ExternalServerUnusable
             | Kind::TransactionIdsEnding => Severity::Critical,
             Kind::IsolationFindingWarning
@@ -422,6 +427,7 @@ impl Kind {
             Kind::RestoreFailed => "a tenant could not be restored",
             Kind::WalArchiveStalled => "a group cannot archive its WAL or take a base backup",
             Kind::WalSegmentMissing => "a WAL archive has a gap, and the times in it cannot be restored",
+            Kind::BaseBackupDamaged => "a base backup is damaged, and has not been replaced yet",
         }
     }
 }

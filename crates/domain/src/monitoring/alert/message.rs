@@ -120,6 +120,7 @@ impl Alert {
             | Kind::StreamDown
             | Kind::WalArchiveStalled
             | Kind::WalSegmentMissing
+            | Kind::BaseBackupDamaged
             | Kind::CollationVersionsDiffer
             | Kind::EncryptionMissing
             | Kind::UnknownDatabase
@@ -281,6 +282,7 @@ impl Alert {
             Kind::BackupCopyBehind => (format!("{place} is not up to date with its original"), rest),
             Kind::WalArchiveStalled => (format!("{place} cannot archive its WAL or take a base backup"), rest),
             Kind::WalSegmentMissing => (format!("the WAL archive of {place} has a gap"), rest),
+            Kind::BaseBackupDamaged => (format!("a base backup of {place} is damaged"), rest),
             Kind::RolloutStuck => (format!("a rollout of {place} is stuck"), rest),
             Kind::SchemaDrift => (format!("the schema of {} differs from what its migrations build", tenant?), rest),
             Kind::CollationVersionsDiffer => (format!("the members of {place} may sort text differently"), rest),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::backup::store::copy::LAG_MAX_MS;
 use crate::backup::verify::Load;
-use crate::backup::wal_archive::{self, Archive, STALE_MS};
+use crate::backup::wal_archive::{self, Archive, STALE_MS, drill};
 use crate::backup::{DAY_MS, Failure, deleted, schedule, store};
 use crate::cluster::version;
 use crate::group::external::features::{self, Feature};
@@ -45,6 +45,13 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
         }
         if let Some(error) = catalog.and_then(|catalog| catalog.drill.as_ref()?.error.as_ref()) {
             add(Kind::RestoreDrillFailed, error);
+        }
+    }
+    for group in state.groups.values() {
+        if let Some((tenant, failure)) = drill::failure(state, group) {
+            let details = found.entry((Kind::RestoreDrillFailed, &group.name)).or_default();
+            let detail = format!("{tenant}: restoring from the WAL archive: {}", failure.error);
+            details.push(Occurrence::of(tenant, detail));
         }
     }
     for (group, tenant, failure) in failed_restores(state, now) {
@@ -151,6 +158,11 @@ pub(crate) fn of_wal_archives(state: &State, now: Stamp) -> Vec<(Kind, &Name, St
         if let Some(segment) = newest.and_then(|a| a.contents.as_ref()?.missing.as_ref()) {
             let detail = format!("segment {segment} is not in store {}", store.name);
             found.push((Kind::WalSegmentMissing, &group.name, detail));
+        }
+        if let Some(archive) = newest.filter(|archive| archive.bases.needs_replacement()) {
+            let label = archive.bases.damaged.last().map_or("", String::as_str);
+            let detail = format!("{label} cannot be read from store {}", store.name);
+            found.push((Kind::BaseBackupDamaged, &group.name, detail));
         }
     }
     found

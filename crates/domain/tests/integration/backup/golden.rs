@@ -66,6 +66,22 @@ fn wal_report() -> Backup {
     })
 }
 
+fn bases_report() -> Backup {
+    use wal_archive::bases::{Base, Outcome, Report};
+    let labels = || vec!["1F".to_owned()];
+    let outcome = Outcome { request: 1, error: Some("why".into()), intact: labels(), damaged: labels() };
+    let news = Report {
+        listed: Some(vec![Base { label: "1F".into(), finished: Stamp(100), size_bytes: 1, verified: None }]),
+        damaged: labels(),
+        created: Some(outcome.clone()),
+        verified: Some(outcome),
+    };
+    let Backup::ReportWalArchive(report) = wal_report() else {
+        unreachable!();
+    };
+    Backup::ReportWalArchive(wal_archive::Report { news: News::Bases(Box::new(news)), ..report })
+}
+
 fn archives_copied() -> Backup {
     Backup::ReportStoreCopy(store::copy::Report {
         round: store::copy::Round::Archives { folders: ["vn-1.1.0".to_owned()].into(), as_of: Stamp(100) },
@@ -89,6 +105,22 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.ReportStoreCopy", Backup::ReportStoreCopy(copied("vn-1", "far", &[&backup], &[&backup]))),
         ("Backup.RemoveStore", remove_store(false)),
         ("Backup.UpdatePolicy", Backup::UpdatePolicy(super::schedule::keep_nothing())),
+        (
+            "Backup.RequestBaseJob",
+            Backup::RequestBaseJob(wal_archive::bases::Request {
+                group: name("vn-1"),
+                job: wal_archive::bases::Job::Create,
+            }),
+        ),
+        (
+            "Backup.DrillTime",
+            Backup::DrillTime(wal_archive::drill::Start {
+                tenant: tenant(),
+                operation: operation(),
+                micros: Some(1_000_001),
+                scheduled: true,
+            }),
+        ),
         ("Backup.SetHold", Backup::SetHold(policy::Hold { tenant: tenant(), hold: true })),
         (
             "Backup.Create",
@@ -311,6 +343,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.AddStore.registry_backups", Command::Backup(Backup::AddStore(without_registry()))),
         ("Backup.CheckStore.registry_backups", Command::Backup(Backup::CheckStore(without_registry()))),
         ("Backup.RemoveStore.holds_registry_backups", Command::Backup(remove_store(true))),
+        ("Backup.ReportWalArchive.Bases", Command::Backup(bases_report())),
         ("Backup.ReportStoreCopy.Archives", Command::Backup(archives_copied())),
         ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),

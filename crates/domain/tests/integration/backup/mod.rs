@@ -1,5 +1,6 @@
 //! Backups, restores and their schedules, with simulated agents.
 
+pub mod bases;
 pub mod database_settings;
 pub mod deletion;
 pub mod differences;

@@ -24,9 +24,23 @@ pub struct Backup {
     pub lsn: Span<String>,
     /// In seconds since the Unix epoch, rounded down.
     pub timestamp: Span<i64>,
+    #[serde(default)]
+    info: Sizes,
     /// pgBackRest lists the databases only if it is run with `--set`.
     #[serde(default, rename = "database-ref")]
     pub databases: Vec<Database>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Sizes {
+    repository: StoredSize,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredSize {
+    delta: u64,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +73,13 @@ struct Server {
 #[derive(Deserialize)]
 struct Repository {
     status: Status,
+}
+
+impl Backup {
+    /// The size of the backup's own files in the repository.
+    pub fn size_bytes(&self) -> u64 {
+        self.info.repository.delta
+    }
 }
 
 impl Info {

@@ -7,6 +7,7 @@
 //! ```
 
 pub mod config;
+pub mod damage;
 pub mod info;
 pub mod replay;
 

@@ -5,6 +5,7 @@
 mod access;
 mod alert;
 mod approval;
+mod base_backups;
 mod group;
 mod maintenance;
 mod moving;
@@ -56,6 +57,8 @@ pub(super) fn all() -> Vec<ChangeRoute> {
         route("/tenants/{tenant}/end-session", Action::ChangeTenant, &session::Signal::End),
         route("/tenants/{tenant}/delete", Action::DeleteTenant, &tenant::Delete),
         route("/groups/{group}/switchover", Action::ChangeGroup, &group::Switchover),
+        route("/groups/{group}/take-base-backup", Action::ChangeGroup, &base_backups::Job::Create),
+        route("/groups/{group}/verify-base-backups", Action::ChangeGroup, &base_backups::Job::Verify),
         route("/rollouts/{rollout}/pause", Action::ChangeTenant, &rollout::Manage::Pause),
         route("/rollouts/{rollout}/resume", Action::ChangeTenant, &rollout::Manage::Resume),
         route("/rollouts/{rollout}/rollback", Action::ChangeTenant, &rollout::Manage::Rollback),

@@ -122,11 +122,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
         ]
     } else {
         let integrity = super::integrity::of_group(visit, &group.name).await;
+        let base_backups = super::base_backups::of_group(visit, &group.name).await;
         vec![
             markup::section(visit.t("Members"), nothing(), picture(visit, &observed)),
             charts,
             markup::section(visit.t("Failover"), nothing(), replication(failover)),
             markup::section(visit.t("Integrity"), nothing(), visit.checked(integrity)),
+            markup::section(visit.t("Base backups"), nothing(), visit.checked(base_backups)),
             markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
         ]
     };

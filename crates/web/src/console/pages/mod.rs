@@ -6,6 +6,7 @@ pub(super) mod alerts;
 mod approvals;
 mod audit;
 pub(super) mod backups;
+mod base_backups;
 mod charts;
 mod compliance;
 mod connect;

@@ -2,6 +2,7 @@
 
 mod accepted;
 pub(crate) mod access;
+mod bases;
 mod evacuation;
 pub(super) mod moves;
 mod new_store;
@@ -16,6 +17,8 @@ use reeve_convert::{self as convert, BadField};
 use reeve_domain::backup::mask::copy::MakeCopy;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::retention::{expire, remove};
+use reeve_domain::backup::wal_archive::bases::{Job, Request as JobRequest};
+use reeve_domain::backup::wal_archive::drill;
 use reeve_domain::backup::{self, Command, deleted, export, restore, store, take, verify};
 use reeve_domain::machine::operation::Task;
 use reeve_domain::machine::request::Key;
@@ -216,16 +219,53 @@ impl BackupService for BackupHandler {
             "" => None,
             id => convert::backup::backup_id_from_wire("backup", id)?,
         };
+        let bad_time = || BadField::new("time", "is not a time between 1970 and 9999");
+        let micros =
+            wire.time.as_ref().map(|at| convert::time::micros(at).ok_or_else(bad_time)).transpose()?;
+        let sources = [backup.is_some(), micros.is_some(), wire.latest_time];
+        if sources.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(BadField::new("time", "set only one of a backup's id, time and latest_time").into());
+        }
         let (tenant, permit) = lookup::permit_for(&self.ctx, &call, &key, "tenant", &wire.tenant).await?;
-        let command = Command::Verify(verify::Start {
-            tenant,
-            operation: new_operation(),
-            backup,
-            drill: wire.drill,
-            scheduled: false,
-        });
+        let (operation, scheduled) = (new_operation(), false);
+        let command = match micros.is_some() || wire.latest_time {
+            true => Command::DrillTime(drill::Start { tenant, operation, micros, scheduled }),
+            false => {
+                Command::Verify(verify::Start { tenant, operation, backup, drill: wire.drill, scheduled })
+            }
+        };
         let operation = self.start(&call, permit, key, command, wire.validate_only).await?;
         Ok(Response::new(v1::VerifyBackupResponse { operation }))
+    }
+
+    async fn list_base_backups(
+        &self,
+        request: Request<v1::ListBaseBackupsRequest>,
+    ) -> Result<Response<v1::ListBaseBackupsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        bases::list(&self.ctx, &call, &wire).await.map(Response::new)
+    }
+
+    async fn create_base_backup(
+        &self,
+        request: Request<v1::CreateBaseBackupRequest>,
+    ) -> Result<Response<v1::CreateBaseBackupResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let order = JobRequest { group: parse::name("group", &wire.group)?, job: Job::Create };
+        let archive = bases::request(&self.ctx, &call, key, order, wire.validate_only).await?;
+        Ok(Response::new(v1::CreateBaseBackupResponse { archive }))
+    }
+
+    async fn verify_base_backups(
+        &self,
+        request: Request<v1::VerifyBaseBackupsRequest>,
+    ) -> Result<Response<v1::VerifyBaseBackupsResponse>, Status> {
+        let (call, wire) = self.ctx.admit(request)?;
+        let key = self.ctx.key(&call, &wire)?;
+        let order = JobRequest { group: parse::name("group", &wire.group)?, job: Job::Verify };
+        let archive = bases::request(&self.ctx, &call, key, order, wire.validate_only).await?;
+        Ok(Response::new(v1::VerifyBaseBackupsResponse { archive }))
     }
 
     async fn remove_backup(

@@ -2,15 +2,13 @@
 //! access to an archive for a restore.
 
 use reeve_convert::wal_archive as convert;
-use reeve_domain::backup::restore::{Restore, Source};
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Report};
 use reeve_domain::backup::{self, store};
+use reeve_domain::cluster::version;
 use reeve_domain::group::reverted::{self, Choice};
-use reeve_domain::machine::operation::{self, Task};
-use reeve_domain::relocation::whole_server::ServerRestore;
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::values::Name;
-use reeve_domain::{Command, Operation, Refusal, State};
+use reeve_domain::{Command, Refusal, State};
 use reeve_proto::error::{self, Reason};
 use reeve_proto::v1;
 use tonic::Status;
@@ -62,21 +60,13 @@ pub(crate) async fn get(
     wire: &v1::GetWalRepositoryRequest,
 ) -> Result<v1::GetWalRepositoryResponse, Status> {
     let wanted = convert::archive_ref_from_wire("archive", wire.archive.as_ref())?;
-    let reads_it = |operation: &Operation| {
-        let Some(Task::Restore(Restore { source, .. })) = operation.task.as_deref() else {
-            return false;
-        };
-        matches!(source, Source::Archive { archive, .. } | Source::Server(ServerRestore { archive, .. }) if *archive == wanted)
-    };
     let agent = call.caller.agent();
     let must_replay = |state: &State, agent: &Name| {
         state.groups.get(&wanted.group).is_some_and(|group| state.is_primary(group, agent))
             && matches!(reverted::choice(state, &wanted.group), Some(Choice::Replay(archive)) if *archive == wanted)
     };
     let has_step = |state: &State| {
-        agent
-            .iter()
-            .any(|agent| must_replay(state, agent) || operation::assigned_to(state, agent).any(reads_it))
+        agent.iter().any(|agent| must_replay(state, agent) || wal_archive::is_read_by(state, &wanted, agent))
     };
     let state = ctx.state_with(call, has_step).await?;
     policy::authorize_role(&state, &call.caller, call.action())?;
@@ -96,18 +86,24 @@ pub(super) fn repository(
     let folder = archive.folder();
     let password = authority.ring().wal_passphrase(archive.wal_key, &folder, None);
     let password = password.map_err(|error| crate::api::status::internal("deriving a passphrase", &error))?;
+    let known = wal_archive::find(state, archive);
+    let holds_expiry =
+        known.is_some_and(|known| known.bases.holds_expiry(store.pitr_days, controllers::now(state)));
+    let orders = known.map(|known| reeve_convert::base_backups::orders(&known.bases));
     Ok(v1::WalRepository {
         archive: Some(convert::archive_ref(archive)),
         store: Some(store_message(authority, store)?),
         password: password.as_str().to_owned(),
         folder,
         keep_days: store.pitr_days,
-        keep_all: state
-            .groups
-            .get(&archive.group)
-            .is_some_and(|group| reeve_domain::group::integrity::guard::is_primary_damaged(state, group)),
+        bases: (state.cluster.version >= version::RELEASE_0_4).then(|| orders.unwrap_or_default()),
+        keep_all: holds_expiry
+            || state
+                .groups
+                .get(&archive.group)
+                .is_some_and(|group| reeve_domain::group::integrity::guard::is_primary_damaged(state, group)),
         copy: copy_message(authority, state, store)?,
-        exists: wal_archive::find(state, archive).is_some_and(|known| known.contents.is_some()),
+        exists: known.is_some_and(|known| known.contents.is_some()),
         store_has_backups: erase::has_backups(state, &store.name),
         store_has_archives: wal_archive::has_archives(state, &store.name),
     })

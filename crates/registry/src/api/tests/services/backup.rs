@@ -125,6 +125,15 @@ async fn every_change_has_a_dry_run() {
     );
     assert!(would.summary.unwrap().legal_hold);
 
+    // The store keeps no WAL, so there is no base backup to take, verify or drill.
+    let create = v1::CreateBaseBackupRequest { request_id: id(), group: "vn-1".into(), validate_only: true };
+    assert_eq!(reason(&backups.create_base_backup(create).await.unwrap_err()), "BAD_FIELD");
+    let verify = v1::VerifyBaseBackupsRequest { request_id: id(), group: "vn-1".into(), validate_only: true };
+    assert_eq!(reason(&backups.verify_base_backups(verify).await.unwrap_err()), "BAD_FIELD");
+    let drill =
+        request!(VerifyBackupRequest, "hue", request_id: id(), latest_time: true, validate_only: true);
+    assert_eq!(reason(&backups.verify_backup(drill).await.unwrap_err()), "BAD_FIELD");
+
     // There is no second group, so even a dry run is refused.
     let to_nowhere = request!(MoveTenantRequest, "hue", request_id: id(), to: "vn-2", validate_only: true);
     assert_eq!(reason(&backups.move_tenant(to_nowhere).await.unwrap_err()), "BAD_FIELD");

@@ -1,0 +1,184 @@
+//! `reeve backup base`: lists, takes and verifies the groups' base backups.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use reeve_client::v1;
+use reeve_client::v1::base_backup::State;
+
+use super::base_views::{Archive, Archives};
+use crate::args::dry_run::{DryRunArgs, tell};
+use crate::failure::{Exit, Failure, refused};
+use crate::output::Freshness;
+use crate::session::Session;
+
+const POLL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Verb {
+    /// List the base backups, and the last drill by time
+    #[command(after_help = "Examples:\n  reeve backup base ls\n  reeve backup base ls vn-1")]
+    Ls {
+        /// The group's name. The default is every group
+        group: Option<String>,
+    },
+    /// Take a full base backup of a group now
+    #[command(
+        after_help = "Examples:\n  reeve backup base create vn-1\n\nThe group stays in use. Its primary also takes a base backup by itself each day."
+    )]
+    Create(JobArgs),
+    /// Read a group's base backups and WAL back, and check every file
+    #[command(
+        after_help = "Examples:\n  reeve backup base verify vn-1\n\nThe command exits with 10 if it finds a damaged base backup. The primary then takes a new one."
+    )]
+    Verify(JobArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct JobArgs {
+    /// The group's name. It can be left out if only one group archives WAL
+    group: Option<String>,
+    /// Do not wait for the result; `reeve backup base ls` shows it later
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    trial: DryRunArgs,
+}
+
+/// Selects the requests of one kind of job.
+type JobOf = fn(&v1::WalArchive) -> v1::BaseBackupJob;
+
+pub(super) async fn run(verb: Verb, session: &Session) -> Result<(), Failure> {
+    match verb {
+        Verb::Ls { group } => {
+            let listed = list(session, &group.unwrap_or_default()).await?;
+            let archives = listed.archives.into_iter().map(Archive::from).collect();
+            session.print(&Archives { archives, freshness: Freshness::of(listed.freshness) })
+        }
+        Verb::Create(args) => create(args, session).await,
+        Verb::Verify(args) => verify(args, session).await,
+    }
+}
+
+async fn create(args: JobArgs, session: &Session) -> Result<(), Failure> {
+    let group = group_of(&args, session).await?;
+    let not_done = format!("no base backup of {group} was taken");
+    let request = v1::CreateBaseBackupRequest {
+        request_id: session.request_id(),
+        group: group.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().create_base_backup(session.ask(request)).await;
+    let asked = response.map_err(refused(not_done.clone()))?.into_inner().archive.unwrap_or_default();
+    let job: JobOf = |archive| archive.creation.clone().unwrap_or_default();
+    let Some(ended) =
+        follow(session, &args, &format!("take a full base backup of {group}"), asked, job).await?
+    else {
+        return Ok(());
+    };
+    match job(&ended).error.as_str() {
+        "" => session.print(&Archive::from(ended)),
+        error => Err(Failure::error(not_done, error).fix("correct the cause, and run this command again")),
+    }
+}
+
+async fn verify(args: JobArgs, session: &Session) -> Result<(), Failure> {
+    let group = group_of(&args, session).await?;
+    let request = v1::VerifyBaseBackupsRequest {
+        request_id: session.request_id(),
+        group: group.clone(),
+        validate_only: args.trial.dry_run,
+    };
+    let response = session.api()?.backups().verify_base_backups(session.ask(request)).await;
+    let response = response.map_err(refused(format!("the base backups of {group} were not verified")))?;
+    let asked = response.into_inner().archive.unwrap_or_default();
+    let job: JobOf = |archive| archive.verification.clone().unwrap_or_default();
+    let Some(ended) =
+        follow(session, &args, &format!("verify the base backups of {group}"), asked, job).await?
+    else {
+        return Ok(());
+    };
+    let error = job(&ended).error;
+    let damaged = ended.base_backups.iter().filter(|base| base.state() == State::Damaged);
+    let damaged: Vec<String> = damaged.map(|base| base.label.clone()).collect();
+    session.print(&Archive::from(ended))?;
+    let fix = "see `reeve explain BaseBackupDamaged`";
+    if !damaged.is_empty() {
+        let what = format!("group {group} has damaged base backups");
+        return Err(Failure::new(Exit::Found, what, damaged.join(", ")).fix(fix));
+    }
+    match error.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::error(format!("the archive of {group} did not pass the verification"), error)
+            .fix(format!("check the store. If WAL is damaged, run `reeve backup base create {group}`"))),
+    }
+}
+
+async fn list(session: &Session, group: &str) -> Result<v1::ListBaseBackupsResponse, Failure> {
+    let request = v1::ListBaseBackupsRequest { group: group.to_owned(), read: None };
+    Ok(session.api()?.backups().list_base_backups(session.ask(request)).await?.into_inner())
+}
+
+/// The group that the user named, or else the only group that archives WAL.
+async fn group_of(args: &JobArgs, session: &Session) -> Result<String, Failure> {
+    if let Some(group) = &args.group {
+        return Ok(group.clone());
+    }
+    let archives = list(session, "").await?.archives.into_iter();
+    let groups: Vec<String> = archives.filter(|one| one.current).map(|one| one.group).collect();
+    match groups.as_slice() {
+        [only] => Ok(only.clone()),
+        [] => Err(Failure::new(Exit::NotFound, "no group archives WAL", "")
+            .fix("add a store with `reeve backup store add`, and wait for the first base backup")),
+        several => {
+            Err(Failure::usage("several groups archive WAL", several.join(", ")).fix("name one of them"))
+        }
+    }
+}
+
+/// Waits for the job that `asked` has just requested, and returns the archive after that job. In a dry run and with
+/// `--no-wait`, prints the request and returns `None`. There is no default timeout, because a job can take hours.
+async fn follow(
+    session: &Session,
+    args: &JobArgs,
+    action: &str,
+    asked: v1::WalArchive,
+    job: JobOf,
+) -> Result<Option<v1::WalArchive>, Failure> {
+    if args.trial.dry_run {
+        return tell(session, format!("this would {action}"), Archive::from(asked)).map(|()| None);
+    }
+    session.say(&format!("the primary was asked to {action}"));
+    if args.no_wait {
+        return session.print(&Archive::from(asked)).map(|()| None);
+    }
+    let stopped = |exit: Exit| {
+        let fix = format!("`reeve backup base ls {}` shows the result", asked.group);
+        Failure::new(exit, "stopped waiting", "the primary continues in the background").fix(fix)
+    };
+    let timeout = session.flags().timeout;
+    tokio::select! {
+        ended = poll(session, &asked, job) => ended.map(Some),
+        () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => Err(stopped(Exit::TimedOut)),
+        _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted)),
+    }
+}
+
+async fn poll(session: &Session, asked: &v1::WalArchive, job: JobOf) -> Result<v1::WalArchive, Failure> {
+    let mut shown = String::new();
+    loop {
+        tokio::time::sleep(POLL).await;
+        let mut archives = list(session, &asked.group).await?.archives.into_iter();
+        let Some(archive) = archives.find(|one| one.current && one.folder == asked.folder) else {
+            let why = format!("group {} no longer writes the archive {}", asked.group, asked.folder);
+            return Err(Failure::error("stopped waiting", why).fix("run this command again"));
+        };
+        if job(&archive).answered >= job(asked).requested {
+            return Ok(archive);
+        }
+        if !archive.error.is_empty() && archive.error != shown {
+            session.say(&format!("still waiting; the primary cannot archive: {}", archive.error));
+            shown = archive.error;
+        }
+    }
+}

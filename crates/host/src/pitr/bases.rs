@@ -1,0 +1,161 @@
+//! Follows the registry's orders about base backups: tells the writer when a full backup is wanted, verifies the
+//! repository, and keeps the results for the next report.
+
+use reeve_convert::time::from_micros;
+use reeve_database::Error;
+use reeve_domain::backup::wal_archive::bases::BASES_MAX;
+use reeve_proto::v1::{BaseBackup, BaseBackupList, BaseBackupOrders, BaseBackupOutcome, BaseBackupReport};
+use reeve_storage::backup::pgbackrest::damage::Verified;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use super::continuity::Base;
+use super::pgbackrest::PgBackRest;
+
+/// The state of the orders for one repository. The registry repeats an order until its result is recorded, so a
+/// restarted agent or a new primary carries the order out again.
+#[derive(Default)]
+pub(super) struct Bases {
+    orders: BaseBackupOrders,
+    pub(super) report: BaseBackupReport,
+    /// The request whose backup has finished. The request is answered with the next listing, which shows that backup.
+    taken: Option<u64>,
+    /// The running verification, if any. Dropping the set stops the verification.
+    verifying: JoinSet<BaseBackupOutcome>,
+}
+
+impl Bases {
+    /// Takes the registry's current orders. Returns whether they may need a base backup that is not running yet.
+    pub(super) fn follow(&mut self, orders: BaseBackupOrders) -> bool {
+        let has_new_damage = !orders.full_after.is_empty() && orders.full_after != self.orders.full_after;
+        self.orders = orders;
+        has_new_damage || self.open_request().is_some()
+    }
+
+    /// The number of the request for a full backup, unless that backup has ended.
+    pub(super) fn open_request(&self) -> Option<u64> {
+        let answered = self.taken.unwrap_or(number_of(self.report.created.as_ref()));
+        (self.orders.create > answered).then_some(self.orders.create)
+    }
+
+    /// Whether a full backup is due, because an operator asked for one, or to replace a damaged base backup.
+    pub(super) fn wants_full(&self, all: &[Base]) -> bool {
+        let after = &self.orders.full_after;
+        let is_replaced = after.is_empty() || all.iter().any(|base| base.is_full && base.label > *after);
+        self.open_request().is_some() || !is_replaced
+    }
+
+    /// Records the end of the backup that was taken for a request.
+    pub(super) fn backup_ended(&mut self, request: u64, error: Option<&Error>) {
+        match error {
+            Some(error) => self.report.created = Some(failed(request, error)),
+            None => self.taken = Some(request),
+        }
+    }
+
+    pub(super) fn listed(&mut self, all: &[Base]) {
+        let newest = all[all.len().saturating_sub(BASES_MAX)..].iter().map(|base| BaseBackup {
+            label: base.label.clone(),
+            end_time: Some(from_micros(base.usable_from)),
+            size_bytes: base.size_bytes,
+            ..BaseBackup::default()
+        });
+        self.report.listed = Some(BaseBackupList { base_backups: newest.collect() });
+        if let Some(request) = self.taken.take() {
+            self.report.created = Some(BaseBackupOutcome { request, ..BaseBackupOutcome::default() });
+        }
+    }
+
+    /// Collects the result of a finished verification, and starts a requested one in the background.
+    pub(super) fn verify_if_due(&mut self, pgbackrest: &PgBackRest) {
+        if let Some(Ok(outcome)) = self.verifying.try_join_next() {
+            self.report.verified = Some(outcome);
+        }
+        let request = self.orders.verify;
+        if self.verifying.is_empty() && request > number_of(self.report.verified.as_ref()) {
+            info!("verifying the base backups and the WAL");
+            let pgbackrest = pgbackrest.clone();
+            self.verifying.spawn(async move {
+                let outcome = verify(&pgbackrest, request).await;
+                outcome.unwrap_or_else(|error| failed(request, &error))
+            });
+        }
+    }
+}
+
+fn number_of(outcome: Option<&BaseBackupOutcome>) -> u64 {
+    outcome.map_or(0, |outcome| outcome.request)
+}
+
+fn failed(request: u64, error: &Error) -> BaseBackupOutcome {
+    BaseBackupOutcome { request, error: error.to_string(), ..BaseBackupOutcome::default() }
+}
+
+/// Reads the whole repository. pgBackRest reports a failed read as damage, whatever the cause. So damage counts only if
+/// a second pass finds it too, and the repository can be listed after each pass.
+async fn verify(pgbackrest: &PgBackRest, request: u64) -> Result<BaseBackupOutcome, Error> {
+    let mut bases = pgbackrest.bases().await?;
+    let mut found = Verified { valid: Vec::new(), invalid_segments: u64::MAX };
+    for _ in 0..2 {
+        let pass = pgbackrest.verify().await?;
+        // Leave out the base backups that expired during the pass.
+        let remaining = pgbackrest.bases().await?;
+        bases.retain(|base| remaining.contains(base));
+        found.valid.extend(pass.valid);
+        found.invalid_segments = found.invalid_segments.min(pass.invalid_segments);
+        if found.invalid_segments == 0 && bases.iter().all(|base| found.valid.contains(&base.label)) {
+            break;
+        }
+    }
+    let labels = bases.into_iter().rev().take(BASES_MAX).map(|base| base.label);
+    let (intact, damaged): (Vec<String>, Vec<String>) = labels.partition(|label| found.valid.contains(label));
+    let error = match found.invalid_segments {
+        0 => String::new(),
+        count => format!("{count} WAL segments are damaged, and no restore can replay past them"),
+    };
+    if !(damaged.is_empty() && error.is_empty()) {
+        warn!(?damaged, segments = found.invalid_segments, "the verification found damage");
+    }
+    Ok(BaseBackupOutcome { request, error, intact, damaged })
+}
+
+#[cfg(test)]
+mod tests {
+    use reeve_storage::backup::wal::Segment;
+
+    use super::*;
+
+    fn base(label: &str) -> Base {
+        Base {
+            label: label.to_owned(),
+            is_full: label.ends_with('F'),
+            start: Segment { timeline: 1, number: 1 },
+            stop_lsn: 0,
+            usable_from: 0,
+            size_bytes: 0,
+        }
+    }
+
+    #[test]
+    fn damage_causes_exactly_one_full_backup() {
+        let mut bases = Bases::default();
+        let orders = BaseBackupOrders { full_after: "1F_2D".to_owned(), ..BaseBackupOrders::default() };
+        assert!(bases.follow(orders.clone()) && !bases.follow(orders));
+        assert!(bases.wants_full(&["1F", "1F_2D", "1F_3D"].map(base)));
+        assert!(!bases.wants_full(&["1F", "1F_2D", "4F"].map(base)));
+    }
+
+    #[test]
+    fn a_request_is_answered_by_a_failure_or_by_the_listing_after_its_backup() {
+        let mut bases = Bases::default();
+        let create = |create| BaseBackupOrders { create, ..BaseBackupOrders::default() };
+        assert!(bases.follow(create(1)) && bases.wants_full(&[]));
+        bases.backup_ended(1, Some(&Error::retry("WAL_ARCHIVE", "the store is full")));
+        assert_eq!(bases.report.created.as_ref().unwrap().error, "the store is full");
+        assert!(!bases.follow(create(1)) && bases.follow(create(2)));
+        bases.backup_ended(2, None);
+        assert_eq!((bases.open_request(), number_of(bases.report.created.as_ref())), (None, 1));
+        bases.listed(&[base("1F")]);
+        assert_eq!((bases.open_request(), number_of(bases.report.created.as_ref())), (None, 2));
+    }
+}

@@ -1,0 +1,93 @@
+//! Recognizes damaged base backups, from the exit code of `pgbackrest restore` and the output of `pgbackrest verify`.
+
+use super::STANZA;
+
+/// `ChecksumError`, `FormatError` and `CryptoError`: a file was read, but is not as it was written.
+const BAD_CONTENT: [i32; 3] = [26, 29, 95];
+/// `FileOpenError`, `FileReadError` and `FileMissingError`. pgBackRest also uses these codes for the folder that it
+/// restores into, and for a broken connection to a bucket.
+const BAD_FILE: [i32; 3] = [41, 42, 55];
+
+/// Whether a failed restore points to a damaged base backup. `errors` is pgBackRest's standard error.
+///
+/// A store that is unmounted during the restore also loses its files. So before recording the damage, check that the
+/// repository can still be read.
+pub fn is_damage(exit_code: Option<i32>, errors: &str) -> bool {
+    let names_backup_file = || errors.contains(&format!("/backup/{STANZA}/"));
+    exit_code
+        .is_some_and(|code| BAD_CONTENT.contains(&code) || (BAD_FILE.contains(&code) && names_backup_file()))
+}
+
+/// The command that reads every base backup and WAL segment. Retries are off, because pgBackRest would wait 15 s for
+/// each of the hundreds of files in an unreadable bundle.
+pub const VERIFY: [&str; 4] = ["verify", "--output=text", "--verbose", "--job-retry=0"];
+
+/// The result of [`VERIFY`]. The command exits with 0 even if it finds damage.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// The labels of the intact base backups. The damaged ones cannot be listed, because pgBackRest says nothing about
+    /// a base backup whose folder is gone.
+    pub valid: Vec<String>,
+    pub invalid_segments: u64,
+}
+
+impl Verified {
+    /// `None` if pgBackRest did not get as far as the base backups.
+    pub fn parse(output: &str) -> Option<Verified> {
+        let (mut verified, mut has_backups) = (Verified::default(), false);
+        for line in output.lines() {
+            let field = |name: &str| line.trim().split(", ").find_map(|field| field.strip_prefix(name));
+            let count = |name: &str| field(name).and_then(|digits| digits.parse::<u64>().ok());
+            if let Some(label) = field("backup: ") {
+                has_backups = true;
+                verified.valid.extend((field("status: ") == Some("valid")).then(|| label.to_owned()));
+            } else if let Some((all, valid)) = count("total WAL checked: ").zip(count("total valid WAL: ")) {
+                verified.invalid_segments += all.saturating_sub(valid);
+            }
+        }
+        has_backups.then_some(verified)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_told_from_an_outage_and_a_full_disk() {
+        for (code, errors, expected) in [
+            (95, "unable to flush", true),
+            (26, "error restoring '/scratch/data/base/5/16384': actual checksum", true),
+            (55, "unable to open missing file '/store/backup/reeve/1F/bundle/1' for read", true),
+            (
+                41,
+                "unable to open file '/store/backup/reeve/1F/bundle/1' for read: [13] Permission denied",
+                true,
+            ),
+            (
+                41,
+                "unable to open file '/scratch/data/base/1/112' for write: [28] No space left on device",
+                false,
+            ),
+            (64, "unable to write '/scratch/data/base/1/112': [28] No space left on device", false),
+            (42, "timeout after 20000ms waiting for read from 's3.example:443'", false),
+            (39, "HTTP request failed with 503: GET /backups/backup/reeve/1F/bundle/1", false),
+            (75, "backup set 1F is not valid", false),
+        ] {
+            assert_eq!(is_damage(Some(code), errors), expected, "{errors}");
+        }
+    }
+
+    #[test]
+    fn only_a_backup_that_verify_calls_valid_is_intact() {
+        let output = "stanza: reeve\nstatus: error\n  \
+            archiveId: 15-1, total WAL checked: 7, total valid WAL: 5\n    \
+            missing: 0, checksum invalid: 2, size invalid: 0, other: 0\n  \
+            backup: 1F, status: invalid, total files checked: 967, total valid files: 966\n  \
+            backup: 2F, status: manifest missing, total files checked: 0, total valid files: 0\n  \
+            backup: 3F, status: valid, total files checked: 968, total valid files: 968\n";
+        let expected = Verified { valid: vec!["3F".to_owned()], invalid_segments: 2 };
+        assert_eq!(Verified::parse(output), Some(expected));
+        assert_eq!(Verified::parse("stanza: reeve\nstatus: error\n  No usable backup.info file\n"), None);
+    }
+}

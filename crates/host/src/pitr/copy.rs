@@ -135,7 +135,7 @@ impl Sources {
     pub(super) fn warning(&self) -> Option<String> {
         let damage = self.first_error.as_ref().filter(|error| error.code() == BASE_DAMAGED);
         damage.map(|_| {
-            "the store's base backups for that time are damaged, so the store's copy was used".to_owned()
+            "the store's base backups for that time are damaged, so the store's copy was used; the copy's WAL may end a little earlier".to_owned()
         })
     }
 

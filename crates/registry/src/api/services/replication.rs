@@ -166,7 +166,7 @@ pub(crate) async fn manage(
         parse::confirmed(&failover.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
     if let Some(manage_replication_request::Action::ResumeReverted(resume)) = &wire.action {
-        parse::confirmed(&resume.confirm, name.as_str(), "the group")?;
+        parse::confirmed(&resume.confirm, name.as_str(), "the group", wire.validate_only)?;
     }
     check_version(ctx, call, "ManageReplication").await?;
     if !ctx.node.consensus.is_leader() {

@@ -1,7 +1,7 @@
-//! The operation that takes a tenant back to the group that it was moved from, with the data that it left there.
+//! The operation that returns a moved tenant to its former group, with the data as it was at the time of the move.
 //!
-//! Nothing is copied from the tenant's current group. The writes made there are therefore lost, and the current group
-//! may run a newer PostgreSQL version.
+//! Nothing is copied from the tenant's current group, so the writes made there are lost. For the same reason, a move
+//! back works even if the current group runs a newer PostgreSQL version.
 //!
 //! The database that the move left behind cannot be reused. The move dropped the tenant's roles there, so the database
 //! has lost its owners, its grants and the policies that name those roles. Instead, this operation loads the backup
@@ -137,7 +137,8 @@ impl Workflow for MoveBack {
             return Err(tenant
                 .wrong_state("its group is fenced; unfence it, or use `reeve group recover` if it is lost"));
         }
-        // Ignore a cordon on the former group: an upgrade cordons the group that it moves tenants away from.
+        // Ignore a cordon on the former group. An upgrade cordons the group that it moves tenants away from, and that
+        // cordon must not prevent a move back.
         let mut uncordoned = state.clone();
         uncordoned.cordoned.remove(&self.to);
         group::check_fits(&uncordoned, tenant, &self.to)

@@ -200,8 +200,9 @@ impl Move {
                         first.step_done(state, at, operation, Some(StepResult::BackupTaken(taken)))?;
                     }
                     (None, _) => return Err(task::missing_result()),
-                    // This is the backup of the closed source. It lacks the writes made on the target since the
-                    // switch. Keep `replaced` set, so that a backup of the target is still due.
+                    // This is the final backup of the source database. It lacks the writes made on the target since
+                    // the switch. Recording a backup clears `catalog.replaced`, so put that value back. A backup of
+                    // the target is then still due.
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
@@ -225,7 +226,7 @@ impl Move {
             }
             (Goal::SwitchGroup, _) => {
                 online.switched = Some(at);
-                // Makes a backup on the target due at once.
+                // Setting `replaced` tells the scheduler to back up the target at once.
                 backup::edit(state, tenant, |catalog| catalog.replaced = Some(at));
             }
             _ => {}
@@ -245,8 +246,9 @@ fn can_confirm_freeze(state: &State, source: &Group) -> bool {
     state.cluster.version >= version::RELEASE_0_2 && source.members.iter().all(is_able)
 }
 
-/// Chooses a move's target. If `to` names a group, that group is the target. Otherwise the target is the suitable
-/// group with the fewest tenants in region `to`, which defaults to the tenant's current region.
+/// Chooses a move's target. If `to` names a group, that group is the target. Otherwise `to` names a region, and
+/// defaults to the tenant's current region. Of the suitable groups in that region, the group with the fewest tenants
+/// is the target.
 pub(super) fn choose_target(state: &State, tenant: &Tenant, to: Option<&Name>) -> Result<Name, Refusal> {
     let refuse = |why: String| Refusal::field("to", why);
     if let Some(group) = to.and_then(|name| state.groups.get(name)) {

@@ -22,10 +22,10 @@ use crate::machine::state::State;
 use crate::tenant::isolation::Finding;
 use crate::values::Name;
 
-/// The most ids in each list of a [`Listed`]. A group has far fewer tenants.
+/// The maximum number of ids in each set of a [`Listed`]. A group has far fewer tenants.
 pub const LISTED_MAX: usize = 20_000;
-/// How long the alert names a database that only a recovery has reported. Nobody can drop a database from a WAL
-/// archive, so the alert about an unwanted database would otherwise never end.
+/// How long an unknown database stays in the alert if only a recovery has reported it. A database cannot be dropped
+/// from a WAL archive, so without this limit the alert about an unwanted database would never end.
 const ALERT_MS: u64 = 30 * DAY_MS;
 
 /// What an agent found on the server that it replayed from a WAL archive.
@@ -52,12 +52,13 @@ pub struct Listing {
     pub dropped: BTreeSet<TenantId>,
 }
 
-/// Whether recoveries compare the registry with the store. Only a restored registry can be older than the store.
+/// Whether recoveries compare the registry with the backup store. This is needed only if the registry was restored,
+/// because only then can the registry be older than the data in the store.
 pub fn are_sought(state: &State) -> bool {
     state.was_restored() && state.cluster.version >= RELEASE_0_4
 }
 
-/// Whether a recovery has listed the archive, for the time that it restores.
+/// Whether a recovery has listed the databases in the WAL archive as of the recovery's target time.
 pub fn is_listed(evacuation: &Evacuation) -> bool {
     match (&evacuation.plan, &evacuation.listing) {
         (Plan::Recover(recovery), Some(listing)) => listing.micros == recovery.micros,
@@ -85,7 +86,8 @@ fn is_known(state: &State, lost: &Name, id: &TenantId) -> bool {
         || move_tenant::involves(state, id, lost)
 }
 
-/// The tenants whose databases a restored server may drop, unless the recovery takes them over.
+/// The tenants that the registry can account for. Their databases may be dropped from a restored server, except for
+/// the databases that the recovery adopts.
 pub fn known<'a>(state: &'a State, archive: &ArchiveRef) -> Vec<&'a TenantId> {
     // Leave out the tenants that were deleted before the archive begins, because there may be very many.
     let first = wal_archive::find(state, archive).and_then(|found| found.ranges().first());
@@ -168,7 +170,7 @@ fn listed(state: &State) -> impl Iterator<Item = InListing<'_>> {
     })
 }
 
-/// The open and closed findings about a tenant's database that its server should not have.
+/// The findings, open or closed, that report a tenant's database on a server where it does not belong.
 fn orphans(state: &State) -> impl Iterator<Item = (&TenantId, &Finding)> {
     state.findings.values().filter_map(|finding| {
         let id = finding.tenant.as_ref()?;
@@ -205,7 +207,8 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> 
     }
     let found = orphans(state).filter(|(_, finding)| finding.is_open());
     let mut all: BTreeSet<(&Name, &TenantId)> = found.map(|(id, finding)| (&finding.group, id)).collect();
-    // Once the isolation check has seen a kept database, only its finding counts. An operator may drop the database.
+    // Once the isolation check has seen a database on the restored server, rely on the check's finding and ignore the
+    // listing. The listing would still name the database after an operator has dropped it.
     let checked: BTreeSet<&TenantId> = orphans(state).map(|(id, _)| id).collect();
     let recent = listed(state).filter(|one| now.millis_since(one.recovered) < ALERT_MS);
     let unchecked = recent.filter(|one| one.kept_on.is_none() || !checked.contains(one.id));

@@ -24,7 +24,7 @@ pub struct Upgrade {
     pub to: Name,
     /// The number of tenants per wave. The first wave always has just one tenant.
     pub wave_size: u32,
-    /// Ends after the trial loads.
+    /// If set, the upgrade ends after the trial loads.
     pub trial_only: bool,
 }
 
@@ -44,8 +44,8 @@ impl Check {
 }
 
 impl Upgrade {
-    /// Compares the two groups, and refuses the upgrade for a problem that affects every tenant. The trial loads find
-    /// the problems of single tenants.
+    /// Compares the two groups, and refuses the upgrade if it finds a problem that affects every tenant. Problems that
+    /// affect only individual tenants are found later, by the trial loads.
     pub(super) fn check(&self, state: &State, source: &Group) -> Result<Vec<Check>, Refusal> {
         if !(1..=WAVE_SIZE_MAX).contains(&self.wave_size) {
             return Err(Refusal::field("wave_size", format!("must be 1 to {WAVE_SIZE_MAX}")));

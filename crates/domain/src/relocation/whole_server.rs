@@ -21,7 +21,7 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The steps that make a database that is already on the server a tenant's database.
+/// The steps that put an existing database on the server into service as a tenant's database.
 pub(crate) const ADOPTION: [Goal; 5] =
     [Goal::AdoptDatabase, Goal::OpenDoors, Goal::Probe, Goal::Audit, Goal::Activate];
 

@@ -23,8 +23,8 @@ pub struct Baseline {
     pub stands_for: Vec<String>,
 }
 
-/// Returns amended copies of the channel and the push. If the push omits versions because they were squashed, they are
-/// inserted into its copy.
+/// Returns amended copies of the channel and the push. A push may omit versions that were squashed. Those versions are
+/// added to the returned push.
 pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Channel, Push), Refusal> {
     let (mut channel, mut order) = (before.clone(), order.clone());
     adopt_dump(&mut channel, &order);
@@ -134,8 +134,9 @@ fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Removes the file of the channel's baseline from the push's versions, and returns it as a baseline. After a squash,
-/// the pushed folder lists that file like any other migration, but the file must not be appended as a new version.
+/// If the push lists the channel's baseline file among its versions, removes that entry and returns it as a baseline.
+/// After a squash, the pushed folder lists that file like any other migration, but the file must not be appended as a
+/// new version.
 fn take_stored(channel: &Channel, order: &mut Push) -> Option<Baseline> {
     let stored = channel.baseline.as_ref()?;
     let is_it = |new: &Migration| {

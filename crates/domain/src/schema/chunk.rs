@@ -62,7 +62,8 @@ impl fmt::Debug for Chunk {
 #[serde(deny_unknown_fields)]
 pub struct StoredChunk {
     pub chunk: Chunk,
-    /// When the chunk was last uploaded or lost its last reference. `None` while a channel refers to the chunk.
+    /// When the chunk was last uploaded, or when the last channel stopped referring to it. `None` while a channel
+    /// refers to the chunk.
     pub unused_since: Option<Stamp>,
 }
 

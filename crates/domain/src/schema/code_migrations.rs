@@ -13,8 +13,8 @@ use crate::values::Name;
 pub const LAYOUT: &str = "exec";
 /// The maximum number of versions in a channel. The list of versions has to fit into one response.
 const VERSIONS_MAX: usize = 5_000;
-/// How many of the newest versions keep their dumps even if no tenant is at those versions. A tenant that is restored
-/// later may need one of these dumps.
+/// The number of recent versions whose dumps are always kept. Even if no tenant is at such a version, a tenant that is
+/// restored later may need the dump.
 const DUMPS_KEPT: usize = 5;
 
 /// Whether the channel's versions come from `reeve rollout exec`.

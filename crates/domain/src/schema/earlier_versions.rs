@@ -21,7 +21,7 @@ pub struct EarlierFiles {
     pub seeds: Vec<Migration>,
 }
 
-/// Updates the earlier files after a push that left the first `kept` versions unchanged.
+/// Updates `after.earlier_files` for a push. `kept` is the number of leading versions that the push left unchanged.
 pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut Channel, kept: u32) {
     let (newest, earlier) = (after.versions.len() as u32, &mut after.earlier_files);
     let has_changed = (&before.repeatables, &before.seeds) != (&after.repeatables, &after.seeds);
@@ -36,8 +36,8 @@ pub(super) fn update(state: &State, name: &Name, before: &Channel, after: &mut C
             seeds: before.seeds.clone(),
         });
     }
-    // The newest version always uses the newest files, so the replaced files apply at most up to the second-newest
-    // version. If the second-newest version already has an entry, the existing entry stays.
+    // The newest version always uses the channel's current files, so cap the last entry at the second-newest version.
+    // If two entries then have the same version, keep the older entry.
     if let Some(last) = earlier.last_mut() {
         last.version = last.version.min(newest.saturating_sub(1));
     }

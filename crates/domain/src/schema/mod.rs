@@ -36,7 +36,7 @@ use crate::values::Name;
 /// The prefix of a channel's resource name in audit records.
 pub(crate) const RESOURCE_PREFIX: &str = "schema/";
 /// An agent that reports this capability identifies a database's applied migrations by name, regardless of their
-/// order. Such an agent also accepts a database that ran a file before the file was repaired.
+/// order. Such an agent also accepts a database that ran the old text of a repaired file.
 pub const CAPABILITY: &str = "migration_sets";
 /// The maximum number of channels that are listed in one error message.
 const NAMED_MAX: usize = 10;
@@ -65,8 +65,8 @@ pub struct Channel {
     /// sets this field. A push clears the field if the push adds or replaces a version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
-    /// When a push last changed either the repeatable files or an option that migrations apply to existing tenants.
-    /// The first push does not count.
+    /// When a push last changed the repeatable files, or changed an option that takes effect when existing tenants are
+    /// migrated. The channel's first push does not set this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
     /// Whether the channel's tenants may have large objects. This is never turned off, because backups that contain

@@ -40,7 +40,7 @@ impl Channel {
         self.settings.options.as_deref()
     }
 
-    /// The options that a migration applies to an existing tenant, even if it has no file to run.
+    /// The options that take effect when an existing tenant is migrated, even if there is no migration file to run.
     pub(super) fn applied_options(&self) -> Options {
         Options {
             bootstrap: None,
@@ -51,8 +51,9 @@ impl Channel {
     }
 }
 
-/// Returns the reason, if any, why a group cannot hold a tenant of this channel. An older agent would ignore the
-/// channel's options. It would then re-grant privileges that a migration file has revoked.
+/// Returns the reason, if any, why a group cannot hold a tenant of this channel. If the channel has options, every
+/// agent of the group needs [`CAPABILITY`]. An older agent would ignore the options, and would then re-grant
+/// privileges that a migration file has revoked.
 pub(crate) fn obstacle(channel: &Channel, group: &Group) -> Option<String> {
     channel.options()?;
     let mut members = group.members.iter();

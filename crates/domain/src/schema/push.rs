@@ -57,7 +57,8 @@ pub struct Push {
 }
 
 impl Push {
-    /// Describes the push for the audit record. The record's `after` hash covers the channel's content.
+    /// Describes the push for the audit record. The description omits the channel's content, which is covered by the
+    /// record's `after` hash.
     pub(crate) fn summary(&self) -> String {
         let newest = self.versions.last().map_or("none", |version| &version.name);
         let replace = if self.replace { ", replace" } else { "" };
@@ -76,7 +77,7 @@ pub struct Pushed {
     pub kept: u32,
     /// The number of versions that were appended after the kept versions.
     pub added: u32,
-    /// How many of the added versions sort before a kept version. These come first among the added versions.
+    /// The number of added versions that sort before a kept version. They are appended before the other added versions.
     pub out_of_order: u32,
     /// The number of versions that `replace` removed.
     pub replaced: u32,
@@ -207,7 +208,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
         earlier_files: before.earlier_files.clone(),
-        // The limit is lifted once every version that it withheld has been replaced.
+        // Clear the limit if this push replaces all the versions above it, which were withheld from new tenants.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
     if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
@@ -381,7 +382,7 @@ impl Conflict {
     }
 }
 
-/// The highest version that a tenant's database has, or may get from an operation that is open.
+/// The highest version that a tenant has applied, or that an unfinished operation may still apply to the tenant.
 fn highest_version(state: &State, tenant: &Tenant) -> u32 {
     if let Some(migration) = state.holder(&tenant.id).and_then(Migrate::of) {
         return migration.target.max(versions::highest(state, tenant));

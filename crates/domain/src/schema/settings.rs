@@ -13,7 +13,8 @@ pub const SCHEMAS_MAX: usize = 12;
 /// PostgreSQL's limit on the length of an identifier.
 const NAME_BYTES_MAX: usize = 63;
 
-/// A channel's settings. In a channel an empty field means the default; in a push it means "unchanged".
+/// A channel's settings. In a stored channel, an empty field means the default. In a push, an empty field leaves the
+/// channel's value unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -110,8 +111,8 @@ pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal
     }
 }
 
-/// Returns the reason, if any, why a group cannot hold a database that has settings. The settings may be the
-/// database's own, or may come from this channel.
+/// Returns the reason, if any, why a group cannot hold a database that has settings. This covers both the settings of
+/// a single database and the settings that come from `channel`.
 pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
     database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
 }

@@ -21,8 +21,8 @@ pub struct Limits {
     pub extensions: Vec<String>,
 }
 
-/// The limits for a move, or for the planning of a move. A move skips the objects that cannot be loaded if it
-/// accepts the difference. Such objects are not limited.
+/// The limits for a move, or for the planning of a move. If the move's `accept_differences` covers a kind of object,
+/// no limit is set for that kind, because the move skips those objects when they cannot be loaded.
 pub fn limits(state: &State, operation: &Operation) -> Limits {
     let (to, accept) = match operation.task.as_deref() {
         Some(Task::Move(task)) => (&task.to, task.accept_differences),

@@ -1,5 +1,5 @@
-//! The state of an online move, which copies a tenant while writes continue. An import that keeps applying its
-//! source's changes uses the same state.
+//! The state of an online move, which copies a tenant while writes continue. An online import also keeps applying
+//! changes from its source, and uses the same state.
 //!
 //! ```text
 //! source: plan_move ─(an obstacle)─► the steps of an offline move
@@ -128,7 +128,8 @@ impl Online {
         Box::new(Online { options, ..Online::default() })
     }
 
-    /// The measured pause: the time from when clients began to hold new transactions until the switch.
+    /// The measured length of the pause. The pause begins when clients start to delay new transactions, and ends at
+    /// the switch.
     pub fn paused_ms(&self) -> Option<u64> {
         Some(self.switched?.millis_since(self.hold?.since))
     }
@@ -162,7 +163,7 @@ pub fn groups(operation: &Operation) -> Option<(&Name, &Name)> {
     }
 }
 
-/// Whether the operation's current step is applying the source's changes to the copy. Such a step may run for days.
+/// Whether the operation is at a step that applies the source's changes to the copy. Such a step may run for days.
 pub fn is_following(operation: &Operation) -> bool {
     operation.is_running(Goal::FollowChanges) || operation.is_running(Goal::ReceiveChanges)
 }

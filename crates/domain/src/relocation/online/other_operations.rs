@@ -18,7 +18,7 @@ pub(crate) fn shares_database(operation: &Operation) -> bool {
 
 /// Whether an operation of this kind may run during an online move. A restore drill is excluded, because the move
 /// could not drop the tenant's roles on the source while the drill's scratch database exists. A drift check is
-/// excluded, because it would report the replica identities that the move has changed as drift.
+/// excluded, because the move changes replica identities, and the check would report those changes as drift.
 pub(crate) fn runs_beside(kind: Kind) -> bool {
     matches!(kind, Kind::Backup | Kind::Verify | Kind::Expire | Kind::Export)
 }
@@ -47,8 +47,8 @@ pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<
     )))
 }
 
-/// If an operation begins before a move's switch, pins it to the move's source group. The operation then finishes on
-/// the source, even if the tenant switches meanwhile.
+/// Pins `operation` to the source group of the tenant's move, if that move is still following changes. The operation
+/// then finishes on the source, even if the tenant switches meanwhile.
 pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     let holder = state.holder(&operation.tenant);
     let following = holder.filter(|holder| holder.is_running(Goal::FollowChanges));
@@ -69,8 +69,8 @@ pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<Stri
     Some(format!("operation {}, which is using the tenant's database", other.id))
 }
 
-/// Applies the side effects of a change to a move. Call this after storing an operation, with the operation's previous
-/// value as `before`.
+/// Applies the side effects that are due when a move's state has changed. Call this after storing an operation, with
+/// the operation's previous value as `before`.
 pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
     let Some(after) = state.operations.get(&before.id).cloned() else {
         return;
@@ -85,7 +85,7 @@ pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
             .filter(|other| other.priority == Priority::Background && other.status == Status::Running);
         let scheduled: Vec<OperationId> = scheduled.map(|other| other.id.clone()).collect();
         for other in scheduled {
-            // This cannot fail: the operation exists, and these kinds can always be undone.
+            // This cannot fail: the operation exists, and every kind in `runs_beside` can always be undone.
             let _ = operation::preempt(state, at, &other, &before.id);
         }
     }

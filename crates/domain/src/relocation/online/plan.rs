@@ -63,7 +63,7 @@ pub(crate) struct Objection {
     pub why: String,
 }
 
-/// Why a move between two groups cannot be online, as far as State shows.
+/// The reasons why a move between two groups cannot be online. Only reasons that are visible in `State` are listed.
 pub fn obstacles(state: &State, from: &Name, to: &Name) -> Vec<String> {
     if state.cluster.version < RELEASE_0_3 {
         return vec![format!("online moves need cluster version {RELEASE_0_3}; upgrade every registry node")];
@@ -109,7 +109,8 @@ pub fn offline_pause_ms(state: &State, tenant: &TenantId, measured_bytes: Option
     by_drill.or(by_size).map(|copy| copy.saturating_add(FIXED_PAUSE_MS))
 }
 
-/// The state of a new move. Its plan is already set if State shows an obstacle to an online move.
+/// Creates the `Online` state of a new move. If `State` already shows an obstacle to an online move, the obstacle is
+/// recorded in `plan` at once.
 pub(crate) fn begin(
     state: &State,
     order: &move_tenant::Start,
@@ -158,7 +159,7 @@ impl Online {
         self.options.offline || self.plan.as_ref().is_some_and(|plan| !plan.obstacles.is_empty())
     }
 
-    /// Records the result of `plan_move`, and adds any obstacles that have appeared in State since the request.
+    /// Records the result of `plan_move`, and adds any obstacles that have appeared in `State` since the request.
     pub(crate) fn planned(
         &mut self,
         state: &State,

@@ -42,8 +42,8 @@ pub(crate) fn is_finish_late(operation: &Operation, now: Stamp) -> bool {
     switch::finishing(operation).is_some_and(|closed| now.millis_since(closed.at) >= FINISH_MS)
 }
 
-/// Ends the hold if it is overdue, and returns true in that case. The attempt stays open, because its agent may be cut
-/// off from the registry but still running.
+/// Ends the hold if the agent has not renewed it in time, and returns true in that case. The attempt at
+/// `follow_changes` stays open, because the agent may still be running and only cut off from the registry.
 pub(crate) fn expire_hold(operation: &mut Operation, at: Stamp) -> bool {
     let is_overdue = is_hold_overdue(operation, at);
     let hold = super::of_mut(operation).and_then(|online| online.hold.as_mut());

@@ -34,12 +34,13 @@ pub struct Hold {
     /// transactions.
     pub renewed: Option<Stamp>,
     /// The target's epoch at `since`. The switch fails if that epoch changes, because a newly promoted standby may
-    /// have a stale copy. That copy could still look complete, if an earlier attempt had marked it as complete.
+    /// have a stale copy. The copy's completion mark would not reveal this, because an earlier attempt may have set
+    /// that mark.
     pub target_epoch: Epoch,
 }
 
-/// Records that `follow_changes` is done and the source is closed. `at` and `source_epoch` are from that moment.
-/// `target_epoch` is from the start of the pause.
+/// Records that `follow_changes` is done and that the source refuses writes. `at` and `source_epoch` are taken when
+/// that step completes. `target_epoch` is taken at the start of the pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Closed {
@@ -87,7 +88,7 @@ pub(crate) fn request(state: &mut State, at: Stamp, order: &Request) -> Result<C
     Ok(operation::store(state, at, operation))
 }
 
-/// The operation that `order` names. Refuses unless `order` is for that operation's current attempt at
+/// Returns the operation that is named in `order`. Refuses unless `order` is for that operation's current attempt at
 /// `follow_changes`.
 pub fn followed<'a>(state: &'a State, order: &SetHold) -> Result<&'a Operation, Refusal> {
     let is_open = |operation: &&Operation| {
@@ -150,12 +151,12 @@ pub(crate) fn finishing(operation: &Operation) -> Option<Closed> {
     closed.filter(|_| operation.is_running(Goal::FinishCopy))
 }
 
-/// Whether clients hold the new transactions of this operation's tenant.
+/// Whether this operation is making clients delay its tenant's new transactions.
 pub fn is_holding(operation: &Operation) -> bool {
     finishing(operation).is_some() || hold_of(operation).is_some_and(|hold| hold.renewed.is_some())
 }
 
-/// Whether clients hold a tenant's new transactions.
+/// Whether clients are delaying a tenant's new transactions.
 pub fn is_held(state: &State, tenant: &TenantId) -> bool {
     state.holder(tenant).is_some_and(is_holding)
 }

@@ -1,4 +1,5 @@
-//! Gathers the figures of a group and its tenants for a rebalance, or explains why the group is left out.
+//! Gathers the figures (size, load and free capacity) that a rebalance needs about a group and its tenants, or
+//! explains why the group is left out.
 
 use super::search::{self, Usage};
 use crate::group::Group;
@@ -35,7 +36,7 @@ pub(super) struct Figures<'a> {
     pub tenants: Vec<(&'a Tenant, Usage)>,
 }
 
-/// A group's figures. The error explains why the group is neither a source nor a target.
+/// Gathers a group's figures. The error explains why the rebalance must leave the group out.
 pub(super) fn of<'a>(
     state: &'a State,
     group: &'a Group,

@@ -27,7 +27,8 @@ pub struct Request {
     pub excluded: BTreeSet<TenantId>,
     /// The unhealthy tenants, each with a description of its problem. They also stay where they are.
     pub unhealthy: BTreeMap<TenantId, String>,
-    /// These tenants are chosen first. A move that awaits approval then stays in the plan, even if the load changes.
+    /// The search chooses these tenants first. This lets a caller keep a move in the plan while the move awaits
+    /// approval, even if the load changes.
     pub preferred: BTreeSet<TenantId>,
     pub limits: Limits,
 }
@@ -36,12 +37,12 @@ pub struct Request {
 #[derive(Debug, Default)]
 pub struct Plan<'a> {
     pub moves: Vec<Move<'a>>,
-    /// Sorted by name. The error explains why a group is neither a source nor a target.
+    /// The groups, sorted by name. An error explains why the rebalance leaves that group out.
     pub groups: Vec<(&'a Group, Result<Balance, String>)>,
     /// One sentence for each imbalance that remains after the moves, with the cause.
     pub uneven: Vec<String>,
-    /// The tenants that must stay although moving them would help. Maps each slug to the reason, which is bad health
-    /// or a failed move.
+    /// The tenants that must stay although moving them would help. Maps each slug to the reason: the tenant is
+    /// unhealthy, or its last move failed.
     pub staying: BTreeMap<String, String>,
     /// The plan stopped at the request's limit on moves, although more moves would help.
     pub is_limited: bool,
@@ -94,7 +95,7 @@ pub struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// Takes the figures of the request's groups.
+    /// Copies the figures of the groups that the request covers.
     pub fn take(state: &'a State, request: &'a Request, measured: Measurements<'_>) -> Survey<'a> {
         let (mut checked, mut left_out) = (Vec::new(), Vec::new());
         for group in request.groups(state) {

@@ -86,8 +86,8 @@ impl<'a> Rules<'a> {
     }
 }
 
-/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count. That check runs
-/// again before the next move, and shows whether the cause is still there.
+/// Each tenant's last move, if it failed recently. A move that failed at `plan_move` does not count, because the next
+/// move repeats that step and so detects whether the cause is still there.
 fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
     let ended = state.ended.iter();
     let recent = ended.filter(|(at, _)| now.millis_since(*at) < FAILURE_HOURS * 3_600_000);

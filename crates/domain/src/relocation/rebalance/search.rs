@@ -15,8 +15,8 @@ use crate::values::Name;
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
-/// The search takes at most this many steps for each move that `max_moves` allows. `max_moves` alone does not limit
-/// the steps, because a step may only change the target of a move that is already planned.
+/// The search takes at most `max_moves` times this many steps. `max_moves` alone does not limit the steps, because
+/// some steps add no move. They just change the target of a move that is already planned.
 const STEPS_PER_MOVE: usize = 10;
 
 /// What is evened out.
@@ -100,7 +100,7 @@ pub struct Found {
     pub moves: Vec<Move>,
     /// The search stopped at `max_moves`.
     pub is_limited: bool,
-    /// At most one for each group and measure. Empty if the search was limited.
+    /// The remaining imbalances, at most one for each group and measure. Empty if `is_limited` is set.
     pub uneven: Vec<Uneven>,
 }
 
@@ -257,7 +257,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The best move between two groups. Returns a move only if all movable tenants together could narrow the gap by
+    /// The best move between two groups. Returns a move only if moving all the movable tenants could narrow the gap by
     /// at least the tolerance. Without this rule, a group with one huge tenant would lose all its small tenants, for
     /// almost no gain.
     fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
@@ -341,8 +341,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Removes a move from the plan if it is unnecessary. That is the case if, without the move, its two groups are
-    /// even and the search finds no other move to make.
+    /// Removes a move from the plan if the move is unnecessary. To find out, this undoes the move. The move is
+    /// unnecessary if its two groups are still even and the search finds no other move to make.
     fn undo_if_needless(&mut self, step: Move) -> bool {
         let home = self.tenants[step.tenant].group;
         self.place(step.tenant, home);
@@ -354,8 +354,8 @@ impl<'a> Search<'a> {
         is_needless
     }
 
-    /// Finds the remaining imbalances. Each group is compared with the group that has the lowest figure. Only groups
-    /// in the same region, or in a region that one of the first group's tenants allows, are considered.
+    /// Finds the remaining imbalances. Each group is compared with the possible target that has the lowest figure. The
+    /// possible targets of a group are in its own region, or in a region that one of its tenants allows.
     fn uneven(&mut self) -> Vec<Uneven> {
         let mut found = Vec::new();
         for measure in MEASURES {
@@ -393,7 +393,7 @@ impl<'a> Search<'a> {
         self.level(high, measure) - self.level(low, measure) > self.tolerated(high, measure)
     }
 
-    /// How far another group's figure may be below this group's figure while the two still count as even.
+    /// The largest gap between this group's figure and a lower figure that still counts as even.
     fn tolerated(&self, group: usize, measure: Measure) -> f64 {
         (self.level(group, measure) * self.limits.tolerance()).max(self.limits.min_gap(measure))
     }

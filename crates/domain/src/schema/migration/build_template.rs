@@ -100,8 +100,8 @@ impl Workflow for Template {
         Ok(())
     }
 
-    /// These steps need no undo of their own. Undoing the earlier `OpenDoors` step removes the HBA rules, which ends
-    /// every login.
+    /// `RunCommand` and `CloseDoors` need no undo. Undoing the earlier `OpenDoors` step removes the HBA rules, so no
+    /// client can log in to the template afterwards.
     fn skips_undo(&self, goal: Goal) -> bool {
         matches!(goal, Goal::RunCommand | Goal::CloseDoors)
     }

@@ -55,8 +55,9 @@ pub enum Repair {
 pub struct Request {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The target version's number or name. If this is empty and `repair` is set, the target is the version that
-    /// results from the repair. If neither is set, the target is the version that the tenant should have.
+    /// The target version's number or name. If this is empty, the target is the version that the tenant should have
+    /// (see `versions::wanted`). If this is empty and `repair` is set, the target is instead the version that results
+    /// from the repair.
     pub version: String,
     pub locks: LockLimits,
     pub repair: Option<Repair>,
@@ -227,8 +228,8 @@ impl Workflow for Migrate {
         let id = &operation.tenant;
         let before = state.tenant(id)?.schema.applied;
         let repeatables = state.migrations.tenants.get(id).and_then(|known| known.repeatables);
-        // The tenant may have applied later versions out of order. If this file filled the gap before those versions,
-        // the tenant's version jumps ahead to include them, and may end up above the target.
+        // The tenant may have applied later versions out of order. If the file that just ran filled the gap before
+        // those versions, the tenant's version jumps ahead to include them. It may then be above the target.
         let has_jumped = changed.version > before && state.migrations.later(id).contains(&changed.version);
         if has_jumped {
             self.target = self.target.max(changed.version);

@@ -1,4 +1,4 @@
-//! Schema changes of tenants that are in use: migrations, pins, rollouts and drift checks.
+//! Manages the schemas of active and suspended tenants: migrations, pins, rollouts and drift checks.
 //!
 //! A tenant has applied every migration up to its `schema.applied`, and also the versions in [`TenantSchema::later`].
 //! If a tenant's `schema.target` is not 0, the tenant is pinned at that version.
@@ -211,7 +211,7 @@ impl Migrations {
         self.tenants.is_empty() && self.rollouts.is_empty() && self.drift_requests.is_empty()
     }
 
-    /// The tenant's file that stopped half-way, if it has one.
+    /// The migration file that was only partly applied to the tenant's database, if any.
     pub fn half_applied(&self, tenant: &TenantId) -> Option<&HalfApplied> {
         self.tenants.get(tenant)?.half_applied.as_ref()
     }
@@ -237,8 +237,8 @@ impl Migrations {
         Arc::make_mut(self.tenants.entry(tenant.clone()).or_default())
     }
 
-    /// Clears the schema details that are out of date after a migration or a restore has left the database at
-    /// `version`.
+    /// Clears a tenant's outdated schema details. It is called when a migration or a restore has brought the database
+    /// to `version`.
     pub(crate) fn version_changed(&mut self, tenant: &TenantId, version: u32) {
         let Some(schema) = self.tenants.get_mut(tenant).map(Arc::make_mut) else {
             return;

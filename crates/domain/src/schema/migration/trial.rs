@@ -19,7 +19,7 @@ use crate::schema::{self, Push};
 use crate::tenant::{self, Create};
 use crate::values::Name;
 
-/// The name prefix of the scratch tenant and the channel copy that are created to try a push.
+/// Trying a push creates a scratch tenant and a copy of the channel. Both names begin with this prefix.
 pub const PREFIX: &str = "trial-";
 
 const BEFORE: [Goal; 3] = [Goal::CreateRoles, Goal::CreateDatabase, Goal::OpenDoors];

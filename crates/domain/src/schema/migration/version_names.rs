@@ -18,8 +18,8 @@ pub struct Found {
     pub number: u32,
     /// Whether the text was read as a position in the list.
     pub is_by_place: bool,
-    /// Set if the text was read as a position, but is also the number at the start of another version's name. Holds
-    /// the position of that other version.
+    /// The position of a second version that the text could mean. Set if the text was read as a position, but another
+    /// version's name also starts with that number.
     pub other: Option<u32>,
 }
 

@@ -88,8 +88,8 @@ pub fn wanted(state: &State, tenant: &Tenant) -> u32 {
 
 /// The version at which to onboard a tenant. A result of 0 means that the agent uses the newest version in its folder.
 pub fn for_onboarding(state: &State, tenant: &Tenant) -> u32 {
-    // On a channel of code migrations, use the version of the last completed rollout, because an open rollout may still
-    // be aborted. The open rollout will then migrate the new tenant too.
+    // On a channel of code migrations, use the version of the last completed rollout, because an open rollout may
+    // still be aborted. If the open rollout continues, it migrates the new tenant too.
     let base = schema::code_migrations::base(state, &tenant.schema.channel);
     if let Some(base) = base.filter(|_| tenant.schema.target == 0) {
         return base;

@@ -32,7 +32,7 @@ pub enum Order {
     Manage(Manage),
     Report(Report),
     Edit(Box<Edit>),
-    /// Removes each ended stream whose final event was not sent in time.
+    /// Removes the streams that have ended but did not send their last event in time.
     Expire,
 }
 

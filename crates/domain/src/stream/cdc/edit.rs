@@ -4,7 +4,8 @@
 //! Edit ─► tables or rules differ? ─ yes ─► Proposal ─► agents check it ─► takes effect, or is refused, as a whole
 //!                                 └ no ──► takes effect
 //! ```
-//! An edit's number is the revision of its command, so no number is used twice, even after a restore of the registry.
+//! An edit's number is the revision of its command. A restore of the registry advances the revision, so no number is
+//! used twice, even after a restore.
 
 use std::sync::Arc;
 
@@ -45,7 +46,8 @@ pub struct Edits {
     pub proposal: Option<Proposal>,
     /// The last edit that did not take effect, and why.
     pub refused: Option<(u64, String)>,
-    /// Earlier rules, oldest first. They are kept while a sink may still have rows that were sent under them.
+    /// Earlier rules, oldest first. They are kept while a sink may still hold rows that were selected or masked by
+    /// those rules.
     pub earlier: Vec<Earlier>,
 }
 
@@ -77,7 +79,7 @@ impl Edits {
         self.proposal.as_ref().map_or(0, |proposal| proposal.number)
     }
 
-    /// The earlier rules that still matter to this stream, because its sink may hold rows that were sent under them.
+    /// The earlier rules that this stream still needs, because its sink may hold rows that were sent using those rules.
     pub fn earlier_of(&self, stream: &Stream) -> impl Iterator<Item = &Earlier> {
         let since = stream.outdated_by;
         let all = self.earlier.iter();
@@ -132,8 +134,8 @@ pub fn definition<'a>(state: &'a State, id: &StreamId) -> Result<&'a Definition,
 }
 
 fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> {
-    // Check the sink only if the edit changes it. A stream may be stopped because its sink is no longer allowed, and
-    // its secret must still be rotatable then.
+    // Check the sink only if the edit changes it. An operator must be able to rotate a stream's secret even if the
+    // stream is stopped because its sink is no longer allowed.
     let has_new_sink = known.spec.sink != spec.sink;
     if has_new_sink {
         command::check_sink(state, &spec.sink)?;

@@ -18,7 +18,8 @@ pub const KEPT_MS: u64 = 24 * 3_600_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ended {
-    /// The id of the stream's definition. It is needed to decrypt `secrets`, as their associated data.
+    /// The id of the stream's definition. Decrypting `secrets` needs this id, because it is part of the associated
+    /// data.
     pub definition: StreamId,
     pub tenant: TenantId,
     pub slug: Slug,

@@ -72,9 +72,9 @@ pub struct Cdc {
 pub struct Definition {
     pub spec: Spec,
     pub paused: bool,
-    /// True once an agent has accepted one of this definition's streams. Also true if there was no stream to check
-    /// when the definition was created. If an agent refuses a stream while this is false, the whole definition is
-    /// removed.
+    /// True once an agent has accepted one of this definition's streams. It is also true if there was no stream to
+    /// check when the definition was created. If an agent refuses a stream while this flag is false, the whole
+    /// definition is removed.
     pub accepted: bool,
     pub created: Stamp,
     pub created_by: String,
@@ -143,10 +143,11 @@ pub struct Stream {
     pub gap: String,
     /// `None` until the sink has stored this generation's snapshot.
     pub position: Option<Position>,
-    /// When `position` was committed.
+    /// When `position` was committed to the Raft log.
     pub position_time: Stamp,
-    /// The number of the oldest edit of tables or masking rules that the sink may not have caught up with. The value 0
-    /// means that the sink is up to date, and is not serialized.
+    /// After an edit of the tables or masking rules, the sink's rows may be outdated for a while. This is the number
+    /// of the oldest edit that may not be reflected in the sink yet, or 0 if the sink is up to date. Not serialized
+    /// while 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub outdated_by: u64,
     /// The number of the last proposed edit that the stream's agent has checked. Not serialized while 0.
@@ -408,7 +409,8 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
 /// snapshot was taken.
 ///
 /// Also adds `revision_bump` to each stream's generation, to skip the generations that were used after the snapshot.
-/// The bump is large enough for this, because starting a generation takes at least one revision.
+/// The bump is meant to skip all revisions since the snapshot. Starting a generation uses at least one revision, so
+/// the same bump skips the generations too.
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));

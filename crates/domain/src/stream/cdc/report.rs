@@ -98,16 +98,16 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
     state.is_primary(group, agent).then_some(stream)
 }
 
-/// Returns a report to commit if any update is urgent. The report also includes the positions that are not yet due.
-/// All streams of the group then become due at the same time, and can share the next commit.
+/// Returns a report to commit if any update is urgent. The report also includes the new positions that could still
+/// wait. This restarts the `POSITION_EVERY_MS` interval for those streams together, so they can share the next commit.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
     let mut examined = BTreeSet::new();
     for (id, seen) in observed {
         let mut all = Vec::new();
         if let Some(stream) = run_by(state, agent, id).filter(|stream| stream.generation == seen.generation) {
-            // List the position before the updates about edits. An edit must count as applied only together with the
-            // position at which the sink stored it.
+            // List the position before the updates about edits. An edit must not be recorded as applied without the
+            // position at which the sink had stored the edit's rows.
             all.extend(news(state, stream, seen, now));
             let of_edits = news_of_edits(state, stream, seen, &mut examined);
             all.extend(of_edits.into_iter().map(|news| (news, true)));
@@ -142,8 +142,8 @@ fn news(state: &State, stream: &Stream, seen: &Observed, now: Stamp) -> Option<(
     Some((News::Position(position), is_urgent))
 }
 
-/// Returns a report's updates about edits. Whether all agents have checked a proposal is tested only once for each
-/// definition. `examined` holds the definitions that have been tested.
+/// Returns a report's updates about edits. `examined` holds the definitions for which `edit::is_checked` has already
+/// been called, so that it is called only once for each definition.
 fn news_of_edits<'a>(
     state: &State,
     stream: &'a Stream,

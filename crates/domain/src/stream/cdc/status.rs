@@ -78,8 +78,8 @@ impl Status<'_> {
         self.phase != Phase::Paused && self.observed.is_some_and(|seen| !seen.waiting.is_empty())
     }
 
-    /// Whether a running stream omits some tables. Any error in the report means this, because agents report no other
-    /// kind of error for a running stream.
+    /// Whether a running stream omits some tables. Omitted tables are the only error that agents report for a running
+    /// stream, so it is enough to check that the report has an error.
     pub fn is_partial(&self) -> bool {
         matches!(self.phase, Phase::Streaming | Phase::Snapshot)
             && self.observed.is_some_and(|seen| !seen.error.is_empty())
@@ -221,8 +221,8 @@ impl View<'_> {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
-    /// Whether the stream is not sending although it should be. A paused stream never counts as down. So an operator
-    /// can pause a stopped stream to show that the stop is intended.
+    /// Whether the stream should be sending but is not. A paused stream never counts as down. If a stream is stopped
+    /// on purpose, an operator can therefore pause it so that it is no longer reported as down.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
         (status.phase > Phase::Paused || status.is_waiting())
             && !self.stream.paused

@@ -1,4 +1,4 @@
-//! Applies the controller's decisions about a rollout, and counts each migration that ends.
+//! Applies the controller's decisions about a rollout, and records the outcome of each of the rollout's migrations.
 
 use serde::{Deserialize, Serialize};
 
@@ -131,7 +131,8 @@ pub(in crate::schema::migration) fn migration_ended(
         return;
     };
     let tenant = &operation.tenant;
-    // A forward migration that was still running when the rollback began does not count for the rollback.
+    // A forward migration may still have been running when a rollback began. If that migration fails, the failure is
+    // not counted against the rollback.
     let is_current = Migrate::of(operation).is_some_and(|migrate| migrate.target == rollout.goal(tenant));
     let step = format!("{}: ", migrate::goal(state, &rollout.channel).as_str());
     let detail = operation.detail.trim_start_matches(&step);

@@ -16,7 +16,8 @@ pub const NO_RUNNER: &str = "NO_RUNNER";
 /// How many commands may run at once on the caller's machine.
 pub const JOBS: RangeInclusive<u32> = 1..=64;
 
-/// An order to migrate a channel's tenants to `start.version`. That must be a new version or the channel's newest.
+/// An order to migrate a channel's tenants to `start.version`, which must be either a new version or the channel's
+/// newest version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exec {
@@ -104,8 +105,8 @@ impl Rollout {
         waves().any(|wave| wave.failed > 0) && waves().all(|wave| wave.done == 0)
     }
 
-    /// Pauses the rollout because its caller has disconnected.
-    /// This does not count as a tenant's failure, but no tenant can be migrated until the command is run again.
+    /// Pauses the rollout because `reeve rollout exec` has disconnected. No failure is recorded for the tenant, but
+    /// the rollout cannot migrate any tenant until `reeve rollout exec` is run again.
     pub(super) fn lost_its_runner(&mut self, operation: &Operation, detail: &str) {
         if self.status == Status::Running && operation.actor == self.actor {
             self.status = Status::Halted;

@@ -13,7 +13,7 @@ use crate::values::Name;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manage {
-    /// A rollout's id, or a channel's name to select that channel's latest rollout.
+    /// A rollout's id or a channel's name. A channel's name selects that channel's latest rollout.
     pub rollout: String,
     pub action: Action,
 }

@@ -50,8 +50,8 @@ pub struct Rollout {
     pub channel: Name,
     pub status: Status,
     pub is_rolling_back: bool,
-    /// The most common version among the selected tenants when the rollout started. Tenants that were already up to
-    /// date count too.
+    /// The most common version among the selected tenants when the rollout started, including the tenants that were
+    /// already up to date.
     pub from: u32,
     pub to: u32,
     pub selection: Selection,
@@ -91,7 +91,7 @@ pub enum Status {
     Running,
     /// Paused by an operator.
     Paused,
-    /// Paused by a failed canary or by its failure budget.
+    /// Paused automatically, for example because a canary failed or the failure budget was exceeded.
     Halted,
     Done,
     Aborted,
@@ -173,7 +173,8 @@ impl Rollout {
         change
     }
 
-    /// Makes the rollout's target the channel's current version, which its tenants should have from now on.
+    /// Sets the channel's current version to the rollout's target. The current version is the version that the
+    /// channel's tenants should have.
     fn set_current(&self, state: &mut State) {
         let is_decisive = match crate::schema::code_migrations::is_exec(state, &self.channel) {
             true => !self.has_only_failures(),

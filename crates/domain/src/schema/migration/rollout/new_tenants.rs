@@ -10,8 +10,8 @@ use crate::schema::code_migrations;
 use crate::schema::migration::migrate::is_in_use;
 use crate::tenant::Tenant;
 
-/// Updates the highest version that new tenants may get when a rollout's status changes. Call this before storing the
-/// rollout, because it compares the new status with the stored status.
+/// If the rollout's status has changed, updates the highest version that new tenants may get. Call this function
+/// before storing the rollout, because it detects the change by comparing with the stored status.
 pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     let before = state.migrations.rollouts.get(&rollout.id).map(|known| known.status);
     if before == Some(rollout.status)

@@ -21,7 +21,7 @@ use crate::values::Name;
 /// How many tenants may be migrated at once on one instance.
 pub const PER_INSTANCE: RangeInclusive<u32> = 1..=64;
 const ENDED_MAX: usize = 100;
-/// The maximum number of failures that a rollout keeps once its channel has a newer rollout.
+/// The maximum number of failure records that an old rollout keeps after a newer rollout of its channel has started.
 const OLD_FAILURES_MAX: usize = 20;
 
 /// How many tenants may fail before the rollout pauses.
@@ -143,9 +143,10 @@ pub(in crate::schema::migration) fn start(
     Ok(rollout.store(state))
 }
 
-/// The most common version among the selected tenants. New tenants get this version after a rollback. Up-to-date
-/// tenants count too. Otherwise, rolling back a few tenants that were far behind would take the whole channel back to
-/// their version.
+/// The most common version among the selected tenants. After a rollback, new tenants get this version.
+///
+/// The count includes the tenants that are already up to date. Otherwise, if a rollout migrated only a few tenants
+/// that were far behind, its rollback would set the whole channel to their old version.
 fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {

@@ -11,7 +11,7 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// The maximum number of wave rules in one request, and of the waves that those rules may produce.
+/// The maximum number of wave rules in one request. It also limits the number of waves that those rules produce.
 pub const WAVES_MAX: usize = 64;
 
 /// Selects the tenants of the first wave.
@@ -26,8 +26,8 @@ pub enum Canary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum WaveRule {
-    /// A cumulative percentage of all tenants. The wave takes as many tenants as are needed to reach it, counting the
-    /// tenants of earlier waves.
+    /// A cumulative percentage. The wave takes enough tenants that it and the earlier waves together cover this
+    /// percentage of the rollout's tenants.
     Percent(u32),
     Region(Name),
     Label(String, String),

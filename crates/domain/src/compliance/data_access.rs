@@ -70,7 +70,8 @@ impl AccessLog {
     }
 }
 
-/// Why the tenant's audit chain may lack accesses made after `since`. `None` if the chain is complete.
+/// Explains why some accesses after `since` may be missing from the tenant's audit chain. `None` if the chain is
+/// complete.
 pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option<String> {
     if let Some(restored) = state.cluster.holders_since.filter(|restored| *restored >= since) {
         let time = restored.rfc3339();

@@ -23,7 +23,7 @@ const ARCHIVE: &str = "WAL archive";
 pub struct Location {
     pub kind: &'static str,
     pub name: String,
-    /// `None`: the registry no longer knows the group or the store.
+    /// `None` if the group or the store is no longer in the registry.
     pub region: Option<Name>,
     pub detail: String,
 }
@@ -44,7 +44,8 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
             false => format!("of copy {}", one.name),
         };
         for mut place in besides_database(state, &one.id) {
-            // An archive covers a whole group, so it is listed only once.
+            // All tenants of a group share its WAL archive. The archive gets no owner here, so that it is listed only
+            // once.
             if place.kind != ARCHIVE {
                 place.detail = format!("{owner}: {}", place.detail);
             }

@@ -16,7 +16,7 @@ pub use tenant::{Observed, TenantReport, tenant};
 use crate::backup::DAY_MS;
 use crate::ids::Stamp;
 
-/// The maximum age of a key, a password or the last drill, if no schedule sets a lower limit.
+/// The maximum age of a key, a password or the last restore drill, unless a schedule sets a lower limit.
 const AGE_MAX_MS: u64 = 366 * DAY_MS;
 
 /// One line of a report.
@@ -61,7 +61,7 @@ fn age(what: &str, since: Stamp, limit_ms: u64, now: Stamp) -> Observation {
     passed_if(age_ms <= limit_ms, evidence)
 }
 
-/// The maximum age of something that is renewed every `every_ms`. The renewal may be late by up to a day.
+/// The maximum age of something that is renewed every `every_ms`. The limit allows the renewal to be up to a day late.
 fn limit_of(every_ms: u64) -> u64 {
     match every_ms {
         0 => AGE_MAX_MS,

@@ -88,7 +88,8 @@ fn findings<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'
 }
 
 fn failure(finding: &Finding) -> Observation {
-    // A finding about the whole server may name another tenant in its subject, so show only the server.
+    // The subject of a server-wide finding may name another tenant, which this tenant's report must not reveal. Show
+    // only the server's name.
     let subject = match finding.tenant {
         Some(_) => stored_text::finding_subject(&finding.subject),
         None => format!("on server {}", finding.agent),
@@ -96,8 +97,8 @@ fn failure(finding: &Finding) -> Observation {
     (Outcome::Failed, format!("finding {} ({}) {subject}", finding.id, finding.rule))
 }
 
-/// Checks that TLS is required. The evidence has two sources. The isolation check reads the HBA rules, the TLS
-/// settings and the sessions. The login probe connects with TLS.
+/// Checks that TLS is required. The evidence comes from the isolation check, which reads the HBA rules, the TLS
+/// settings and the sessions. It also comes from the login probe, which connects with TLS.
 fn tls(state: &State, tenant: &Tenant, conditions: &[Condition]) -> Vec<Observation> {
     let rules = [Rule::Clear, Rule::Hba, Rule::Setting, Rule::Leak, Rule::OpenServer];
     let unchecked = not_checked(state, &tenant.placement.group);

@@ -28,8 +28,8 @@ pub struct TenantAdmission<'a> {
     pub changing: bool,
 }
 
-/// The tenants that have HBA rules on a group. An operation's running step counts as done here, so that an agent that
-/// renders its rules from this list never undoes the work of that step.
+/// The tenants that have HBA rules on a group. The list treats an operation's running step as already done. Otherwise
+/// an agent could undo that step's work when it renders its rules from this list.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
     let group = group.clone();
@@ -112,7 +112,7 @@ pub struct VersionCache {
 }
 
 impl VersionCache {
-    /// The group's admission version in `state`. It is fine to pass an older State than in the previous call.
+    /// The group's admission version in `state`. `state` may be older than the State passed in the previous call.
     pub fn version(&mut self, state: &State, group: &Group) -> u64 {
         if !self.hashes.is_empty() {
             self.forget_changed(state);

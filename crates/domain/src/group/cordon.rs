@@ -1,4 +1,4 @@
-//! Keeps new tenants off a group. Its existing tenants are served as before.
+//! Cordons a group, so that no new tenant is placed on it. The group keeps serving its existing tenants.
 
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};

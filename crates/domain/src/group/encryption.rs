@@ -63,7 +63,7 @@ pub struct Folder {
 pub enum Status {
     NotEncrypted,
     NotChecked,
-    /// Applies only to a member, never to a folder.
+    /// An operator has attested the encryption. Only a member can have this status, never a folder.
     Attested,
     Encrypted,
 }
@@ -133,7 +133,8 @@ impl Order {
     }
 }
 
-/// A member's status, which is the worst status among its folders. An attestation raises it to at least `Attested`.
+/// A member's status, which is the worst status among its folders. An attested member has at least the status
+/// `Attested`.
 pub fn status(state: &State, member: &Member) -> Status {
     // Ignore the report of an external group's agent: it describes the agent's own folders, not the provider's disks.
     let report = member.facts.encryption.as_ref();
@@ -175,8 +176,8 @@ fn is_in_requiring_region(state: &State, group: &Group) -> bool {
     regions.any(|region| state.encryption.regions.contains(region))
 }
 
-/// Why a group may not receive data. Returns a reason only if the group has a member that is neither encrypted nor
-/// attested, and either the data or one of the group's regions requires encryption.
+/// Why a group may not receive data. If the data or one of the group's regions requires encryption, every member must
+/// be encrypted or attested. Returns `None` if the group may receive the data.
 pub(crate) fn obstacle(state: &State, group: &Group, data_requires: bool) -> Option<String> {
     if !data_requires && !is_in_requiring_region(state, group) {
         return None;

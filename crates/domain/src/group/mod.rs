@@ -52,7 +52,7 @@ pub struct Group {
     pub region: Name,
     pub class: Class,
     pub epoch: Epoch,
-    /// A fenced group is never returned to clients as a place to write.
+    /// While a group is fenced, the registry never directs clients to it for writes.
     pub fenced: bool,
     pub primary: Name,
     pub members: Vec<Member>,
@@ -68,7 +68,7 @@ pub struct Member {
     pub name: Name,
     pub status: MemberStatus,
     pub facts: Facts,
-    /// The failure domain of its host, within its region.
+    /// The failure domain of the member's host, within the member's region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Name>,
     /// See [`Group::priority_of`].
@@ -88,7 +88,7 @@ pub enum MemberStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Facts {
-    /// The instance's addresses. Every resolution and event that names this instance shares this `Arc`.
+    /// The instance's addresses. This `Arc` is shared by all tenant resolutions and events that refer to the instance.
     pub endpoints: Arc<[Endpoint]>,
     pub postgres_version: String,
     pub postgres_up: bool,

@@ -85,8 +85,9 @@ pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> 
     sites.map(|(group, site)| (group, site.limit_ms)).collect()
 }
 
-/// How much longer than usual a principal's certificates last: twice its site's `limit_ms`. A certificate is renewed at
-/// half its lifetime, so this leaves a full `limit_ms` even if the site is cut off just before a renewal.
+/// The extra lifetime of a principal's certificates, which is twice the `limit_ms` of the principal's site. A
+/// certificate is renewed halfway through its lifetime. It therefore stays valid for a full `limit_ms`, even if the
+/// site is cut off just before a renewal.
 pub fn extra_lifetime_ms(state: &State, principal: &str) -> u64 {
     let limits = limits_of(state, principal).into_iter();
     2 * limits.map(|(_, limit_ms)| limit_ms).max().unwrap_or(0)

@@ -15,8 +15,9 @@ use crate::values::Name;
 
 /// Chooses the group for a new database. The group must be in the home region and the requested zone, must be ready and
 /// unfenced, and must have capacity. All its members must be in regions that the tenant allows. Its primary's agent
-/// must be sending heartbeats, and must support the schema and the locale. Groups that span zones are preferred, and
-/// then the emptiest group.
+/// must be sending heartbeats, and must support the schema and the locale.
+///
+/// A group that spans zones is preferred. Among equally suitable groups, the one with the fewest databases is chosen.
 pub fn place<'a>(state: &'a State, region: &'a Name, order: &Create) -> Result<&'a Group, Refusal> {
     let (class, channel, target) = (order.class, &order.channel, order.target);
     let pushed = state.schemas.get(channel);
@@ -190,8 +191,8 @@ fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32
 }
 
 impl SchemaGap<'_> {
-    /// The lower the rank, the closer the agent is to being able to apply the schema. When no group fits, the refusal
-    /// describes the agent with the lowest rank.
+    /// Ranks the gap: a lower rank means that the agent is closer to being able to apply the schema. When no group
+    /// fits, the refusal describes the agent with the lowest rank.
     fn rank(&self) -> u8 {
         match self {
             SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,

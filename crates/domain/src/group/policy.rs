@@ -20,8 +20,8 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
-/// The allowed thresholds for slow statements. Agents find slow statements by sampling, which would miss most
-/// statements below the minimum.
+/// The allowed thresholds for slow statements. There is a minimum because agents find slow statements by sampling, and
+/// sampling misses most statements that are shorter than this minimum.
 pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
 /// When PostgreSQL may be restarted automatically.
@@ -139,7 +139,7 @@ impl State {
 }
 
 impl Group {
-    /// A member's failover priority. The highest is promoted first.
+    /// A member's failover priority. The member with the highest priority is promoted first.
     pub fn priority_of(&self, name: &Name) -> u8 {
         let member = self.members.iter().find(|member| member.name == *name);
         member.and_then(|member| member.priority).unwrap_or(PRIORITY_DEFAULT)

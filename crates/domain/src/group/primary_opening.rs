@@ -38,7 +38,7 @@ pub struct Confirm {
 }
 
 impl Opening {
-    /// The revision that the primary must confirm for all tenants to resolve.
+    /// The newest awaited revision. Once the primary confirms this revision, clients can resolve all of the tenants.
     pub fn newest(&self) -> Option<Revision> {
         self.revisions().max()
     }
@@ -53,7 +53,7 @@ impl Opening {
     }
 }
 
-/// The pending confirmations of a group's primary.
+/// The confirmations that a group's primary has yet to send.
 pub fn of<'a>(state: &'a State, group: &Group) -> Option<&'a Opening> {
     state.openings.get(&group.name).filter(|_| confirms(state, group))
 }
@@ -77,7 +77,7 @@ pub(crate) fn await_tenant(state: &mut State, id: &TenantId) -> Result<(), Refus
     Ok(())
 }
 
-/// Records a confirmation. The tenants that the primary now admits resolve again.
+/// Records a confirmation. Clients can again resolve the tenants that were waiting for it.
 pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, Refusal> {
     let Some(mut group) = state.group_of_agent(&order.agent).cloned() else {
         return Err(Refusal::GroupNotFound(format!("of agent {}", order.agent)));

@@ -80,7 +80,7 @@ pub struct StoreReport {
     pub store_revision: Revision,
     /// All key objects in the store are encrypted with this generation of the ring.
     pub generation: u64,
-    /// The newest WAL key that the store holds. New archives in the store never use a newer key.
+    /// The number of the newest WAL key that the store holds. New archives in the store never use a newer key.
     pub wal_key: u64,
     /// The number of key objects that are damaged or belong to another cluster.
     pub unreadable: u32,
@@ -142,18 +142,18 @@ pub enum Order {
 }
 
 impl Keys {
-    /// Whether keys were never changed.
+    /// Returns true if the cluster's keys have never been changed.
     pub fn is_empty(&self) -> bool {
         *self == Keys::default()
     }
 
-    /// A store's last report. `None` if that report is about an earlier store with the same name.
+    /// The last report about a store. `None` if that report is about an earlier store with the same name.
     pub fn report_of(&self, store: &Store) -> Option<&StoreReport> {
         let report = self.stores.get(&store.name);
         report.filter(|report| report.store_revision == store.revision)
     }
 
-    /// The generation that a store's key objects are known to have.
+    /// The generation of the ring that encrypts a store's key objects, according to the last report about the store.
     pub fn generation_of(&self, store: &Store) -> u64 {
         self.report_of(store).map_or(0, |report| report.generation)
     }
@@ -438,7 +438,8 @@ pub fn next_rotation(state: &State) -> Option<Stamp> {
     Some(created.unwrap_or(schedule.since).plus_millis(schedule.every_ms))
 }
 
-/// Makes a restored State use the newest ring that was found. Every store and node must then be checked again.
+/// Makes a restored State use `ring`, the newest ring that the restore found. Resets the progress of every store and
+/// node, so that each is checked again.
 pub fn restore(state: &mut State, ring: Arc<Ring>) {
     state.keys.generation = state.keys.generation.max(ring.generation);
     state.keys.pending = None;

@@ -48,7 +48,7 @@ pub fn secrets_quickly(state: &State) -> BTreeMap<String, u64> {
     counts
 }
 
-/// Like [`all`], for a caller that has counted the secrets.
+/// Like [`all`], but uses the caller's counts of the secrets instead of counting them again.
 pub fn with_secrets(state: &State, secrets: &BTreeMap<String, u64>) -> Vec<(KeyInfo, Vec<String>)> {
     let keys = keys(state);
     let needs = |(at, key): (usize, &KeyInfo)| {
@@ -153,8 +153,8 @@ fn reported_files(state: &State) -> impl Iterator<Item = String> + '_ {
     left.map(|(id, report)| format!("node {id}: {}", report.key_file))
 }
 
-/// The pending work that raises an alert if it persists. Secrets that await re-encryption are left out, because
-/// counting them is slow.
+/// Lists unfinished work on the keys. An alert is raised if the work stays unfinished. Secrets that await
+/// re-encryption are left out, because counting them is slow.
 pub fn overdue(state: &State, now: Stamp) -> Vec<String> {
     let waits = waiting_for(state, &BTreeMap::new()).into_iter();
     let due = next_rotation(state).filter(|due| *due <= now);

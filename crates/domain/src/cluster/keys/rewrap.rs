@@ -94,7 +94,7 @@ pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
 }
 
 /// Plans the next batch to re-encrypt with the key `current`. The batch takes the tenants whose ids follow `after`.
-/// When none of those tenants needs re-encryption, it takes the secrets outside the tenants' rows.
+/// When none of those tenants needs re-encryption, the batch takes the secrets outside the tenants' rows.
 ///
 /// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
 pub fn plan(

@@ -8,8 +8,8 @@ use crate::ids::Stamp;
 
 const WAL_PREFIX: &str = "wal/";
 
-/// An encrypted key ring. The ring reveals no secret, so it is safe to store a copy alongside all data that its keys
-/// encrypt.
+/// An encrypted key ring. The ring reveals no secret, so a copy of it can safely be stored next to any data that its
+/// keys encrypt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ring {
@@ -48,7 +48,7 @@ pub enum Kind {
     Root,
     /// The passphrases of WAL archives are derived from this key.
     Wal,
-    /// Each tenant's later backup keys are derived from this key and the tenant's first backup key.
+    /// This key is combined with a tenant's first backup key to derive the tenant's later backup keys.
     Backup,
 }
 
@@ -84,8 +84,8 @@ pub struct Provider {
     /// The address of Vault, or of a KMS other than Amazon's.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path shares this field because older agents
-    /// would reject a new field.
+    /// The CAs to trust: PEM text, or the absolute path of a PEM file. The path has no field of its own, because older
+    /// agents would reject a new field.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca_pem: String,
     #[serde(skip_serializing_if = "String::is_empty")]

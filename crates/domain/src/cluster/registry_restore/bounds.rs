@@ -7,13 +7,18 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// The limit on any number after the bump. It leaves space for a few hundred restores, even if a record causes the
-/// largest possible bump each time.
+/// The highest value that any number may have after the bump. This limit allows a few hundred restores, even if an
+/// agent's record causes the largest possible bump each time.
 const NUMBER_MAX: u64 = 1 << 60;
 
-/// The size of the bump. It is the sum of a fixed minimum, the number of revisions by which the agents' records are
-/// ahead of the snapshot, and one revision per millisecond since the snapshot. Because of the last term, a second
-/// restore of the same snapshot skips the revisions that the first restore has used.
+/// The size of the bump, which is the sum of three terms:
+///
+/// - a fixed minimum;
+/// - the number of revisions by which the agents' records are ahead of the snapshot;
+/// - one revision per millisecond since the snapshot.
+///
+/// The last term grows with time, so a second restore of the same snapshot skips the revisions that the first restore
+/// has used.
 ///
 /// Refuses if a record has an impossible number, or if the bump would take a number past `NUMBER_MAX`.
 pub(super) fn revision_bump(state: &State, at: Stamp, statements: &[Statement]) -> Result<u64, Refusal> {

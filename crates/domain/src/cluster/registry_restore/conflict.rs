@@ -8,13 +8,13 @@ use crate::ids::{PlacementNumber, Revision, Stamp, TenantId};
 use crate::tenant::Status;
 use crate::values::{Claim, Name};
 
-/// Keeps a tenant fenced until an operator decides. Resuming the tenant takes its claims back;
-/// deleting it releases them.
+/// A conflict that keeps a tenant fenced until an operator resumes or deletes the tenant. A resumed tenant takes back
+/// its claims (identifiers such as its slug and domains). A deleted tenant releases its claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreConflict {
     pub clashes: Vec<ConflictCause>,
-    /// The tenant's claims that other tenants hold now.
+    /// The claims of this tenant that other tenants currently hold.
     pub claims: Vec<Claim>,
 }
 
@@ -34,7 +34,7 @@ pub enum ConflictCause {
         other_number: PlacementNumber,
         other_revision: Revision,
     },
-    /// A later record has an older placement number or credential version.
+    /// A record is newer than the snapshot, but has a lower placement number or credential version.
     Backwards { agent: Name, revision: Revision },
     /// Two records have the same revision but different content.
     Forked { agent: Name, revision: Revision },

@@ -1,4 +1,4 @@
-//! Predicts what a recovery from one store brings back, and decides which groups the recovery takes over.
+//! Predicts which data can be recovered from one backup store, and decides which of the old groups are recovered.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,13 +16,13 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::{Name, Slug};
 
-/// The fleet in a registry backup, and what the store holds of it.
+/// Describes the fleet in a registry backup, and the data that the backup store holds for that fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forecast {
     pub cluster: String,
     /// When the registry's backup was made.
     pub saved: Stamp,
-    /// The store's region. The new group is in this region.
+    /// The store's region. The tenants are recovered into a new group in this region.
     pub region: Name,
     /// A name for the new group and its agent. No group, agent or WAL archive has had this name.
     pub new_group: Name,
@@ -32,7 +32,7 @@ pub struct Forecast {
     pub peers: Vec<String>,
     /// The names of the services that are enrolled.
     pub services: Vec<String>,
-    /// The group with the most tenants in its WAL archive comes first.
+    /// The old groups. The group with the most tenants in its WAL archive comes first.
     pub groups: Vec<GroupForecast>,
     pub notes: Vec<Note>,
 }
@@ -71,7 +71,7 @@ pub enum Expected {
     /// The tenant's newest data is in the store with this name.
     OtherStore(Name),
     Nothing,
-    /// The tenant had this status, and so no complete database.
+    /// The tenant had this status, which means that it had no complete database.
     Unfinished(Status),
 }
 
@@ -79,10 +79,10 @@ pub enum Expected {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     External,
-    /// A server answers at this address of a member.
+    /// A server still answers at this address, which belongs to a member of the group.
     Answers(String),
     OtherRegion,
-    /// The group's archive is of this major version, and the new group runs another version.
+    /// This major version of PostgreSQL wrote the group's archive, but the new group runs a different version.
     OtherVersion(u32),
 }
 
@@ -136,7 +136,7 @@ fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -
     }
 }
 
-/// Follows the choice that [`restore::recover`] makes.
+/// Predicts which source [`restore::recover`] will choose for the tenant's data.
 fn expected(state: &State, tenant: &Tenant, store: &Name) -> Expected {
     let (group, status) = restore::origin(state, tenant);
     if !matches!(status, Status::Active | Status::Suspended) {
@@ -180,8 +180,8 @@ impl Forecast {
         lost.find_map(|group| group.postgres)
     }
 
-    /// Why a group is not recovered into a new group with the major version `postgres`. `None` if the group is lost,
-    /// and is recovered.
+    /// Why `group` cannot be recovered into a new group that runs the major version `postgres`. `None` means that
+    /// `group` is lost and will be recovered.
     pub fn obstacle(
         &self,
         group: &GroupForecast,

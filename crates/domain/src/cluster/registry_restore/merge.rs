@@ -26,8 +26,8 @@ pub(super) struct RandomInputs<'a> {
     pub seed: [u8; 16],
 }
 
-/// Applies all decisions. The snapshot's epochs and placement numbers are already bumped. This function bumps the
-/// numbers that come from agents' records.
+/// Applies all decisions. The caller has already raised the snapshot's epochs and placement numbers by
+/// `revision_bump`. This function raises the numbers that come from agents' records by the same amount.
 pub(super) fn write(
     state: &mut State,
     at: Stamp,
@@ -143,8 +143,8 @@ fn release(state: &mut State, id: &TenantId) {
     }
 }
 
-/// Rebuilds a tenant from its record. Fields that records omit keep their values from the snapshot. If another tenant
-/// now holds one of this tenant's claims, the claim is recorded as a conflict.
+/// Rebuilds a tenant from an agent's record. If the record does not contain a field, the field keeps its value from
+/// the snapshot. If another tenant holds one of this tenant's claims, the claim is recorded as a conflict.
 fn take_over(
     state: &mut State,
     at: Stamp,

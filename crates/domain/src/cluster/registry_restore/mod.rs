@@ -78,12 +78,12 @@ pub struct Restore {
 pub struct RestoredState {
     /// The new cluster's only node. Its id was never used before.
     pub node: NodeId,
-    /// The restore's own revision and record.
+    /// The revision and the audit record of the restore itself.
     pub applied: Applied,
     /// The changes that came from agents' records. Each change has its own revision.
     pub verdicts: Vec<(RestoreDecision, Applied)>,
-    /// The number of tenants in the snapshot that have no record. A tenant counts only if no agent of its group
-    /// supplied any records.
+    /// The number of tenants in the snapshot for which no agent supplied a record. A tenant is left out of the count
+    /// if an agent of its group supplied other records.
     pub unsaid: u64,
 }
 
@@ -146,7 +146,7 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
         record: Some(record.into()),
         retired: Vec::new(),
     };
-    // The ids of tenants that were created and deleted after the snapshot must not be reused.
+    // These tenants were both created and deleted after the snapshot. Tombstones prevent the reuse of their ids.
     for id in gone {
         state.tombstones.insert(id, at);
     }

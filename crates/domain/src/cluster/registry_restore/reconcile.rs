@@ -98,8 +98,8 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     (gone, groups.into_iter().chain(tenants.into_values()).collect())
 }
 
-/// Counts the snapshot's tenants that have no record. A tenant counts only if no agent of its group supplied any
-/// records.
+/// Counts the tenants in the snapshot for which no agent supplied a record. A tenant is left out of the count if an
+/// agent of its group supplied other records.
 pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
     let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();
@@ -132,7 +132,8 @@ fn group(state: &State, records: &RecordsBySubject, name: &Name) -> Option<Plann
     if records.is_forked(&subject) {
         clashes.push(forked(newest));
     }
-    // A primary that differs from the snapshot's is a conflict, unless a failover or a handover explains it.
+    // It is a conflict if the record and the snapshot name different primaries, unless a failover or a handover
+    // explains the difference.
     let can_change_primary = hosting.replication.is_some() || hosting.external.is_some();
     let has_failed_over = |known: &Group| can_change_primary && hosting.group.epoch > known.epoch;
     if let Some(known) =
@@ -289,7 +290,8 @@ fn unheard(state: &State, records: &RecordsBySubject, known: &Tenant) -> Option<
     Some(draft)
 }
 
-/// Fences all tenants that want the same claim, so that a claim never resolves to more than one tenant.
+/// If several tenants would have the same claim, fences all of them. A claim must never resolve to more than one
+/// tenant.
 fn claims(state: &State, drafts: &mut BTreeMap<TenantId, PlannedMerge>) {
     let mut wanted: BTreeMap<Claim, BTreeSet<TenantId>> = BTreeMap::new();
     for (id, draft) in drafts.iter() {

@@ -20,7 +20,7 @@ use crate::machine::command::Command;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The formats of a log entry, as pairs of (first cluster version that writes the format, format).
+/// The formats of a log entry. Each pair holds a cluster version and the format that this version introduced.
 const ENTRY_FORMATS: [(u32, u16); 1] = [(1, 1)];
 
 /// The entry format that is written at a cluster version.

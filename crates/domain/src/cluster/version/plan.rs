@@ -12,7 +12,7 @@ use crate::machine::state::State;
 pub enum VersionDecision {
     /// No node supports a higher version.
     Current,
-    /// At least one node supports a higher version, but other nodes block the raise.
+    /// At least one node supports a higher version, but other nodes prevent the cluster from using it.
     Wait(Reason),
     Raise(RaiseVersion),
 }

@@ -61,8 +61,8 @@ pub struct Status {
     pub revision: Revision,
     /// The revision of the last restart request that the member carried out.
     pub restart_revision: Revision,
-    /// Covers the group's settings, the defaults computed from the host's memory size, and any other setting that
-    /// waits for a restart.
+    /// The status of each setting. The map includes the group's settings, the defaults computed from the host's memory
+    /// size, and any other setting that waits for a restart.
     pub settings: BTreeMap<String, SettingStatus>,
     /// PostgreSQL runs from program files that have been replaced since it started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -107,8 +107,9 @@ pub enum SettingState {
     Overridden,
 }
 
-/// Sets and removes settings. The proposing node checks names and values, and the state machine does not. The list of
-/// protected settings may differ between releases, so a check in the state machine could make nodes diverge.
+/// Sets and removes settings. Only the node that proposes this command checks the names and values. The state machine
+/// does not check them, because the list of protected settings may differ between releases. Nodes that run different
+/// releases would then reach different results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -169,7 +170,8 @@ fn is_rejected(group: &Group, name: &str) -> bool {
 /// Asks every member to restart PostgreSQL once. An unreachable agent restarts PostgreSQL when it reconnects.
 pub fn restart(state: &mut State, name: &Name, actor: &str, reason: &str) -> Result<Change, Refusal> {
     features::require(state, name, Feature::Settings, "group")?;
-    // An old agent would ignore the request now, and would restart PostgreSQL unexpectedly after an agent upgrade.
+    // Refuse if an agent is too old. That agent would ignore the request until it is upgraded, and would then restart
+    // PostgreSQL unexpectedly.
     let mut members = state.group(name)?.members.iter();
     if let Some(old) = members.find(|m| m.status != MemberStatus::Joining && m.facts.config.is_none()) {
         let agent = &old.name;

@@ -110,7 +110,8 @@ pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + us
 }
 
 /// One feature's row. Returns `None` if the feature depends on the account's capabilities and the agent has not
-/// measured them yet. Otherwise an unreachable server would be reported as lacking privileges.
+/// measured them yet. Without this exception, the table would report missing privileges when the server is only
+/// unreachable.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
         return None;

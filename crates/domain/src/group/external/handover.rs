@@ -16,8 +16,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// How long the server must be usable by a spare agent, but not by the acting agent, before a handover. The delay
-/// avoids a needless handover when the server comes back and the spare agent notices first.
+/// How long a handover is delayed when a spare agent can use the server but the acting agent cannot. After an outage
+/// of the server, the spare agent may simply be the first to reconnect. The delay avoids a needless handover in that
+/// case.
 pub const GRACE_MS: u64 = 5_000;
 /// The minimum time between two handovers caused by an unusable server.
 /// Each handover makes clients replace their pools.
@@ -77,7 +78,7 @@ pub fn obstacle(state: &State, group: &Group, spare: &Member, roles: &Roles) -> 
     })
 }
 
-/// Like [`obstacle`], but using only State.
+/// Like [`obstacle`], but checks only State, not the roles that agents report.
 pub fn stored_obstacle(state: &State, group: &Group, spare: &Member) -> Option<String> {
     let external = state.external_groups.get(&group.name)?;
     let acting_ca = external.member_cas.get(&group.primary);

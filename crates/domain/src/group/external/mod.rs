@@ -62,9 +62,9 @@ pub struct ExternalGroup {
     pub member_cas: BTreeMap<Name, Hash>,
     /// The last handovers, oldest first.
     pub history: Vec<Promotion>,
-    /// How many times the group's epoch was raised only because the acting agent changed. These raises are left out of
-    /// the epoch that clients see. Clients abort their transactions when they see a higher epoch, and there is no need
-    /// to abort while the server stays the same.
+    /// How many times the group's epoch was raised only because the acting agent changed. The epoch that clients see
+    /// does not include these increases. A higher epoch makes clients abort their transactions, which is unnecessary
+    /// if only the agent changed and the server did not.
     pub agent_epochs: u64,
 }
 
@@ -141,7 +141,8 @@ impl State {
     }
 }
 
-/// Refuses an external agent for a Reeve-managed group, and the reverse. A new group may be of either kind.
+/// Refuses an external agent in a Reeve-managed group, and an ordinary agent in an external group. A new group may be
+/// of either kind.
 pub fn check_kind(state: &State, group: &Name, is_external: bool) -> Result<(), Refusal> {
     if !state.groups.contains_key(group) || state.is_external(group) == is_external {
         return Ok(());
@@ -159,7 +160,7 @@ pub fn check_kind(state: &State, group: &Name, is_external: bool) -> Result<(), 
     Err(Refusal::field("external", why))
 }
 
-/// Refuses an external agent with an ordinary join token, and the reverse.
+/// Refuses an external agent that has an ordinary join token, and an ordinary agent that has an external join token.
 pub(crate) fn check_token(is_external_token: bool, is_external_agent: bool) -> Result<(), Refusal> {
     let why = match (is_external_token, is_external_agent) {
         (true, false) => {
@@ -175,7 +176,7 @@ pub(crate) fn check_token(is_external_token: bool, is_external_agent: bool) -> R
     Err(Refusal::field("external", why))
 }
 
-/// Whether one more agent, in this region, may join an external group.
+/// Checks that another agent may join an external group. `region` is the new agent's region.
 pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
     let name = &group.name;
     if group.members.len() >= MEMBERS_MAX {
@@ -193,7 +194,8 @@ pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
 }
 
 /// Makes a new group external. All external groups use the same cluster id, even after a restore has changed the
-/// cluster's own id. The shared id prevents two groups from claiming the same server.
+/// cluster's own id. A group claims its server by creating a role that is named after this id. A second group on the
+/// same server finds that role, and so cannot claim the server too.
 pub(super) fn create(state: &mut State, group: &Name) {
     let first = state.external_groups.values().next();
     let external = ExternalGroup {

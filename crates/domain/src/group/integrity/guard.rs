@@ -40,14 +40,14 @@ pub fn standby_fault<'a>(state: &'a State, group: &'a Group, standby: &Name) -> 
 }
 
 /// Whether cloning this member again from the primary would replace a healthy database with a damaged one. During a
-/// promotion, the candidate counts as the primary.
+/// promotion, the standby that is being promoted counts as the primary.
 pub fn must_keep_data(state: &State, group: &Group, member: &Name) -> bool {
     let replication = state.replication_of(group);
     let leader = replication.leader(group);
     leader.is_some_and(|leader| only_on(state, leader, member).next().is_some())
 }
 
-/// Refuses an operator's command that would replace a healthy copy with a damaged one, unless the loss is accepted.
+/// Refuses a command that would replace a healthy copy with a damaged one, unless the operator accepts the data loss.
 /// Returns whether the command causes such a loss.
 pub fn review(
     state: &State,
@@ -101,7 +101,7 @@ fn risk(state: &State, group: &Group, seen: &Observation, action: &Action) -> Op
     }
 }
 
-/// Refuses a switchover to a standby with a damaged database that is healthy on the primary.
+/// Refuses a switchover if a database is damaged on the target standby but healthy on the primary.
 pub fn check_target(state: &State, group: &Group, target: &Name) -> Result<(), Refusal> {
     match standby_fault(state, group, target).filter(|_| group.has_member(target)) {
         Some(database) => {

@@ -40,7 +40,7 @@ pub type Damaged = BTreeMap<String, Damage>;
 #[serde(deny_unknown_fields)]
 pub struct Damage {
     pub since: Stamp,
-    /// Names the damaged relations. It never contains their data.
+    /// The names of the damaged relations. This text never contains their data.
     pub detail: String,
 }
 

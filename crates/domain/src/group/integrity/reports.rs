@@ -27,7 +27,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// Whether this check clears the damage: it found nothing, and began after the damage was found.
+    /// Whether this check clears the recorded damage. The check must have begun after that damage was found, and must
+    /// have found no damage itself.
     pub fn ends(&self, damage: &Damage) -> bool {
         self.damage.is_none() && self.checked > Some(damage.since)
     }

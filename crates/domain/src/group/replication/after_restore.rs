@@ -30,8 +30,8 @@ impl Replication {
         self.quorums.contains(&Quorum::unknown())
     }
 
-    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). If this member's history is distrusted, also returns the
-    /// last distrusted epoch.
+    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). If this member's WAL history is not trusted after a
+    /// restore, the list also has the last epoch that is not trusted.
     pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
         let mut epochs = self.abandoned_epochs();
         epochs.extend(self.distrusted.get(member));
@@ -53,8 +53,8 @@ impl<'a> Planner<'a> {
         if !replication.is_restored() || is_alone || leader.is_some_and(|r| r.role == Role::Primary) {
             return None;
         }
-        // If an election has begun since the restore, let it continue. The restore raises only the group's epoch, so
-        // the two epochs are equal only if an election has begun since.
+        // If an election has begun since the restore, let it continue. The restore raises `group.epoch` but not
+        // `replication.epoch`, and only a new election makes the two equal again.
         if !replication.has_primary() && replication.epoch == self.group.epoch {
             return None;
         }
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
 
     /// The members that must be cloned again and are not yet marked as distrusted.
     ///
-    /// A member must be cloned again if it is absent, or if it last followed a different leader than the candidate
+    /// A member must be cloned again if it is absent, or if it last followed a different primary than the candidate
     /// did. Such a member may have been promoted at the same position and with the same timeline number as the
     /// candidate. PostgreSQL could not tell the two histories apart.
     pub(super) fn members_to_distrust(&self, candidate: &Name) -> BTreeSet<Name> {

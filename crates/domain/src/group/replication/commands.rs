@@ -18,7 +18,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most that a switchover's target may lag. Some lag is fine, since the primary serves until the target catches up.
+/// The largest lag that a switchover's target may have. Some lag is fine, because the primary keeps serving clients
+/// until the target catches up.
 const SWITCHOVER_LAG_BYTES: u64 = 4 * CAUGHT_UP_BYTES;
 
 /// An operator's command for one group.
@@ -55,7 +56,8 @@ pub enum Action {
         member: Name,
         end: Lsn,
     },
-    /// Sets the durability, and resumes a restored group with the members that are present.
+    /// Sets the durability. If the group is waiting for absent members after a restore of the registry, also resumes
+    /// the group without them.
     ForceDurability(Option<Durability>),
     SetLease {
         length_ms: u64,

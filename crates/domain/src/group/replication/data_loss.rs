@@ -1,4 +1,4 @@
-//! Refuses operators' commands that would discard acknowledged commits, unless the loss is accepted.
+//! Refuses a command that would discard acknowledged commits, unless the operator accepts the loss.
 //!
 //! The state machine checks a failover command itself. It cannot check the other commands, because their risk depends
 //! on the members' reports, which are not in State. The registry's leader checks those commands here, before it
@@ -60,7 +60,8 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
             Some(lagging())
         }
         Action::Resume if would_promote_lagging && is_async && replication.pause.is_some() => Some(lagging()),
-        // Skip the cases that the state machine refuses anyway: during an election, or if the member is not a standby.
+        // The state machine refuses these actions during an election, or if the member is not a standby. The guard
+        // skips those cases.
         Action::RemoveMember(name) | Action::Reinit(name)
             if replication.phase == Phase::Steady
                 && name != primary

@@ -16,7 +16,7 @@ const GRACE_MS: u64 = LEASE_EXPIRED_MS;
 /// Replaces `GRACE_MS` if an operator requested the election. The wait is longer because the operator wants a standby
 /// to be promoted, not the old primary.
 const REQUESTED_GRACE_MS: u64 = 20_000;
-/// How long a forced failover waits until the standbys other than its candidate stop receiving WAL.
+/// The longest time that a forced failover waits for the standbys, except its candidate, to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
 /// How long a switchover waits for a second standby to report.
 const FOLLOWER_WAIT_MS: u64 = 500;
@@ -152,9 +152,9 @@ impl<'a> Planner<'a> {
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// The candidate of an abandoned promotion. Promoting it is still as safe as when it was chosen, because no client
-    /// has written since. The usual checks may be unable to prove that a second time, because the members that began to
-    /// copy from the candidate report no position.
+    /// The candidate of an abandoned promotion. No client has written since this candidate was chosen, so it is still
+    /// safe to promote. The usual safety checks may fail the second time, because members that have begun to copy from
+    /// the candidate report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
@@ -196,8 +196,8 @@ impl<'a> Planner<'a> {
         self.now.millis_since(election.began.max(retried.unwrap_or_default()))
     }
 
-    /// The epoch to abandon if a forced failover's candidate missed the last promotion. Such a candidate has, or will
-    /// take, a timeline number that is already in use.
+    /// If the candidate of a forced failover missed the last promotion, returns the epoch of that promotion. The epoch
+    /// must be abandoned, because the candidate has, or will choose, a timeline number that is already in use.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
         let last = self.replication.history.iter().rfind(|promotion| promotion.timeline.is_some())?;
         let wal_epoch = self.position(candidate)?.wal_epoch;
@@ -207,7 +207,8 @@ impl<'a> Planner<'a> {
     }
 
     fn promote(&self, candidate: &Name, position: Lsn) -> Transition {
-        // A member with more WAL has diverged, and joins the quorum only after its rewind.
+        // A member that has more WAL than the candidate has diverged. That member joins the quorum only after it has
+        // been rewound.
         let followers = self.positions().filter(|(name, theirs)| {
             *name != candidate && theirs.lsn <= position && self.replication.share_region(name, candidate)
         });
@@ -226,8 +227,9 @@ impl<'a> Planner<'a> {
         history.take_while(|promotion| promotion.timeline.is_none())
     }
 
-    /// Half the number of a member's failed promotions, rounded down. Halving gives each candidate a second try, which
-    /// is worthwhile because changing the candidate forces members to be cloned again.
+    /// Half the number of a member's failed promotions, rounded down. A single failure thus counts as 0, so each
+    /// candidate gets a second try. The second try is worthwhile, because changing the candidate forces members to be
+    /// cloned again.
     pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }

@@ -1,4 +1,4 @@
-//! Applies a change of primary or of members to the rest of State: operations, principals and join tokens.
+//! Updates the rest of State (operations, principals and join tokens) when a group's primary or members change.
 
 use crate::access::principal;
 use crate::access::role::Role;
@@ -61,9 +61,9 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
     Ok(change)
 }
 
-/// Whether the current promotion replaces a primary that was shut down on purpose, for a restart or through its
+/// Whether the current promotion replaces a primary that was shut down on purpose, either for a restart or by its
 /// agent. Such a promotion is recorded as a switchover afterwards. The election itself keeps the cause
-/// `PrimaryStopped`, so that a pause of automatic failover still applies to it.
+/// `PrimaryStopped`, so that the election still respects a pause of automatic failover.
 fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
     let phase = state.replication.get(group).map(|replication| &replication.phase);
     state.cluster.version >= version::RELEASE_0_3
@@ -154,7 +154,7 @@ pub fn can_fail_over(
         && matches!(decision, Decision::Commit(Transition::Elect(_)))
 }
 
-/// Whether operators expect the group to fail over automatically. They do if the group has a promotable standby in its
+/// Whether the group is expected to fail over automatically. This is true if the group has a promotable standby in its
 /// region and failover is not paused.
 pub fn is_expected(group: &Group, replication: &Replication, now: Stamp) -> bool {
     let mut standbys = group.standbys();

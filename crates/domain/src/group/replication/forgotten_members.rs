@@ -1,4 +1,5 @@
-//! Tracks the members that a restored registry does not know, because they joined after its backup.
+//! Tracks "forgotten" members. These members joined after the registry's backup was made, so the restored registry
+//! does not know them.
 //!
 //! The registry learns the forgotten members' names from the reports of known members. It then waits for the forgotten
 //! members, as it does for any absent member. The wait ends when they join again, when a running primary confirms its
@@ -14,7 +15,8 @@ use crate::ids::Revision;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The forgotten members of one group. Empty except between a restore and the group's next confirmed primary.
+/// The forgotten members of one group. The sets are filled only after a restore, and are cleared when a primary
+/// confirms its quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Forgotten {
@@ -41,8 +43,8 @@ impl Replication {
     }
 
     pub(super) fn await_members(&mut self, names: BTreeSet<Name>, revision: Revision) {
-        // The restore cannot mark a group that has no replication state, so mark it here. A group has no such state
-        // until it gets its first standby.
+        // A restore marks each group's quorum as unknown, in the group's replication state. A group that never had a
+        // standby before the backup has no replication state, so its quorum is marked here instead.
         if !self.is_restored() {
             self.forget_quorum(revision);
         }

@@ -55,9 +55,9 @@ impl Planner<'_> {
         self.report(name).is_some_and(|report| report.is_unhealthy)
     }
 
-    /// Removes unhealthy standbys from a quorum, where they would block clients' commits and delay an election. If all
-    /// standbys of a strict group are unhealthy, they stay in the quorum, because they still hold a copy of each
-    /// commit.
+    /// Removes unhealthy standbys from a quorum, because they would block clients' commits and delay an election. The
+    /// exception is a strict group whose standbys are all unhealthy. Those standbys stay in the quorum, because they
+    /// still hold a copy of each commit.
     pub(super) fn prefer_healthy(&self, standbys: &mut BTreeSet<Name>, durability: Durability) {
         if durability != Durability::Strict || !standbys.iter().all(|name| self.is_unhealthy(name)) {
             standbys.retain(|name| !self.is_unhealthy(name));

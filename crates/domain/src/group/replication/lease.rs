@@ -34,7 +34,8 @@ impl Lease {
         *self == Lease::default()
     }
 
-    /// How long other members wait before they consider the lease expired. Clocks may differ in rate by 1 %.
+    /// How long other members wait before they consider the lease expired. The extra 1 % allows for clocks that run at
+    /// different rates.
     pub fn expired_ms(&self) -> u64 {
         self.in_force_ms + self.in_force_ms / 100
     }
@@ -44,13 +45,13 @@ impl Lease {
         self.in_force_ms = self.in_force_ms.max(length_ms);
     }
 
-    /// Assumes the longest lease, for a primary that has confirmed nothing yet.
+    /// Assumes the longest lease again. Used when the primary has not confirmed a lease length yet.
     pub(super) fn forget_confirmation(&mut self) {
         self.in_force_ms = LEASE_MS;
     }
 }
 
-/// Refuses a short lease that a member would ignore.
+/// Refuses a lease that is shorter than the default, unless every member's agent supports short leases.
 pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
     let mut members = group.members.iter().filter(|_| length_ms < LEASE_MS);
     match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {
@@ -65,8 +66,9 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
     }
 }
 
-/// The transition that stores the lease length that the primary reports. Changing the length raises the quorum's
-/// revision, so a report that confirms the current revision reflects the latest length.
+/// Returns the transition that stores the lease length from the primary's report. A shorter length is stored only if
+/// the report confirms the current `quorum_revision`. Every change of the wanted length raises that revision, so such
+/// a report cannot predate the last change.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
     let Lease { wanted_ms, in_force_ms } = replication.lease;
     let length_ms = match primary.lease_ms {

@@ -33,7 +33,7 @@ use crate::values::Name;
 
 /// The default and maximum length of a [`lease::Lease`].
 pub const LEASE_MS: u64 = 3_000;
-/// After this long, a lease of any length has expired. Clocks may differ in rate by 1 %.
+/// After this long, a lease of any length has expired. The extra 1 % allows for clocks that run at different rates.
 pub const LEASE_EXPIRED_MS: u64 = LEASE_MS + LEASE_MS / 100;
 /// The time between two renewals of a default lease.
 pub const RENEW_EVERY_MS: u64 = 500;
@@ -66,8 +66,8 @@ pub struct Replication {
     pub pause: Option<Pause>,
     /// The group's promotions, oldest first.
     pub history: Vec<Promotion>,
-    /// The newest epoch whose timeline number may have been reused. Covers only the cases that cannot be derived from
-    /// `history`.
+    /// The newest epoch whose timeline number may have been reused. This field records only the epochs that cannot be
+    /// derived from `history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
     /// For each member, the end of the diverged WAL that an operator has dismissed.
@@ -101,7 +101,7 @@ pub const AUTOMATIC: &str = "registry";
 pub enum Durability {
     /// Commits always wait for standbys. Without a standby, writes stop.
     Strict,
-    /// Commits wait for standbys while there are any. Without one, writes continue and automatic failover is off.
+    /// Commits wait for standbys if there are any. Without a standby, writes continue and automatic failover is off.
     Available,
     /// Commits never wait for a standby. A failover may lose the last commits.
     Async,
@@ -248,7 +248,8 @@ impl Replication {
         }
     }
 
-    /// The durability in effect while this member is the primary. Only members in its region count.
+    /// The durability in effect while this member is the primary. The default durability depends on the number of
+    /// members in the primary's region.
     pub fn durability_for(&self, primary: &Name) -> Durability {
         let local = self.regions.keys().filter(|name| self.share_region(name, primary));
         self.durability.unwrap_or(match local.count() {
@@ -282,9 +283,10 @@ impl Replication {
     /// The epochs whose timeline number may have been used twice.
     ///
     /// If a member misses a promotion and is promoted next, it may choose the same timeline number again, which
-    /// misleads `pg_rewind`. So a member must be cloned again unless its WAL is from a later epoch than all of the
-    /// returned epochs. This applies even if the member's agent never saw such an epoch, because a standby's
-    /// PostgreSQL follows its upstream to a new timeline by itself.
+    /// misleads `pg_rewind`. So a member must be cloned again, unless its WAL is newer than all of the returned epochs.
+    ///
+    /// The rule applies even if the member's agent never learned of an abandoned epoch. A standby's PostgreSQL follows
+    /// its upstream server to a new timeline without the agent's help.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),

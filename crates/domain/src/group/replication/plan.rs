@@ -13,7 +13,8 @@ use crate::values::Name;
 
 /// A standby that has been stalled for this long leaves the quorum, and clients stop reading from it.
 const STALLED_MAX_MS: u64 = 2_000;
-/// A switchover is cancelled when its target has received no WAL for this long. The primary serves meanwhile.
+/// A switchover is cancelled when its target has received no WAL for this long. Until then, the primary keeps serving
+/// clients.
 const TARGET_AWAY_MAX_MS: u64 = 30_000;
 /// A standby joins the quorum, or starts serving reads, only while its lag is below this.
 pub(super) const CAUGHT_UP_BYTES: u64 = 16 << 20;
@@ -53,7 +54,7 @@ pub enum Blocker {
     UnknownEpoch,
     /// The registry was restored, and these members may have commits that no other member has.
     Restored(BTreeSet<Name>),
-    /// Like `Restored`, for members that joined after the backup. They must join again.
+    /// Like `Restored`, but these members joined after the registry's backup. They must join again.
     Forgotten(BTreeSet<Name>),
     /// The only members that are known to have every acknowledged commit are configured never to be promoted.
     NeverPromoted,
@@ -227,8 +228,9 @@ impl<'a> Planner<'a> {
         if quorum != replication.wanted_quorum() {
             return Some(Transition::ChangeQuorum(quorum));
         }
-        // Confirm the quorum only when all of its standbys stream. The quorum that was guessed for an adopted primary
-        // may name a member whose WAL is longer and has diverged.
+        // Confirm the quorum only when all of its standbys are streaming. When the registry adopts a primary, it has
+        // to guess the quorum. That guess may include a member whose WAL is longer than the primary's and has
+        // diverged.
         let is_streaming = |name| report.standbys.get(name).is_some_and(|status| status.streaming);
         if replication.quorums.len() > 1
             && report.quorum_revision == Some(replication.quorum_revision)
@@ -327,7 +329,8 @@ impl<'a> Planner<'a> {
         report.filter(|report| report.epoch == self.replication.epoch)
     }
 
-    /// Whether every lease that the primary got from this standby has expired.
+    /// Whether this standby has received no WAL for the length of a lease. A standby extends the primary's lease by
+    /// receiving WAL, so every extension by this standby has then expired.
     pub(super) fn is_quiet(&self, name: &Name) -> bool {
         self.report(name).is_some_and(|report| report.quiet_ms >= self.replication.lease.expired_ms())
     }

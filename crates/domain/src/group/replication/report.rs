@@ -80,7 +80,8 @@ pub struct Report {
 pub struct StandbyStatus {
     /// Whether the standby is connected and has finished its initial catch-up.
     pub streaming: bool,
-    /// How long the standby has been stalled. It is stalled while it is not streaming or has not flushed a heartbeat.
+    /// How long the standby has been stalled. A standby is stalled while it is not streaming, or while it has not yet
+    /// flushed the WAL of a heartbeat that the primary has committed.
     pub stalled_ms: u64,
     /// The amount of WAL that the standby has not flushed.
     pub flush_lag_bytes: u64,
@@ -93,7 +94,7 @@ pub struct StandbyStatus {
 pub struct Observation {
     /// The latest report of each member, if it arrived within [`LEASE_EXPIRED_MS`](super::LEASE_EXPIRED_MS).
     pub reports: BTreeMap<Name, Report>,
-    /// For how long this leader has been collecting reports.
+    /// How long this leader has been collecting reports.
     pub leader_age_ms: u64,
     /// The time since the group's primary last renewed its lease by reporting itself as [`Role::Primary`]. The value
     /// is capped at `leader_age_ms`, because the previous leader may have renewed the lease just before this leader

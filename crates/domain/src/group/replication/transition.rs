@@ -37,12 +37,13 @@ pub enum Transition {
     /// The primary uses the wanted quorum, and no other.
     ConfirmQuorum,
     SetReadable(BTreeSet<Name>),
-    /// Accepts a primary that was promoted after the backup that the registry was restored from.
+    /// After a restore of the registry, accepts a primary that was promoted later than the registry's backup.
     Adopt {
         primary: Name,
         epoch: Epoch,
     },
-    /// A forced failover is about to promote a member that never saw this epoch's timeline.
+    /// Marks this epoch as abandoned, because a forced failover is about to promote a member that never followed the
+    /// epoch's timeline.
     AbandonEpoch(Epoch),
     /// After a restore of the registry, these members must be cloned again before they follow the next primary.
     Distrust(BTreeSet<Name>),
@@ -52,7 +53,7 @@ pub enum Transition {
     SwitchOverForUpdate {
         target: Name,
     },
-    /// The primary's lease is no longer than this.
+    /// The primary's lease lasts at most `length_ms`.
     ConfirmLease {
         length_ms: u64,
     },

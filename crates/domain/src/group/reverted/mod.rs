@@ -3,10 +3,12 @@
 //! ```text
 //! the primary's position ─► Mark ─► a later position is behind it ─► Finding ─► an operator's Choice ─► a new archive
 //! ```
-//! The registry's leader keeps each group's newest mark in memory. State gets a mark only every few minutes.
+//! A mark is a WAL position that a group's primary has reported. The registry's leader keeps each group's newest mark
+//! in memory, and commits a mark to State only every few minutes.
 //!
-//! The agent makes the comparison for a running primary, because a delayed report would look like a step back to the
-//! registry. The registry makes the comparison in an election.
+//! While a primary runs, its agent compares the primary's position with the mark. The registry cannot do so, because
+//! it would mistake a delayed report for a primary that went back in time. During an election, the registry compares
+//! the positions itself.
 
 mod order;
 
@@ -25,7 +27,8 @@ use crate::values::Name;
 /// The prefix of a mark's resource name in audit records. The group's name follows.
 pub(crate) const RESOURCE_PREFIX: &str = "wal_position/";
 
-/// A position that a server has flushed to disk. A crash does not take a server back before such a position.
+/// A position up to which a server has flushed its WAL to disk. Even after a crash, the server's WAL reaches this
+/// position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WalPosition {
@@ -49,12 +52,12 @@ pub struct Mark {
 #[serde(deny_unknown_fields)]
 pub struct Finding {
     pub position: WalPosition,
-    /// The later position that the server had reached before.
+    /// The higher position that the server had already reached.
     pub seen: WalPosition,
     pub source: Source,
 }
 
-/// Where the later position is recorded.
+/// The place that recorded the higher position, `Finding::seen`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
     Registry,
@@ -76,7 +79,7 @@ pub enum Choice {
 #[serde(deny_unknown_fields)]
 pub struct Resumed {
     pub member: Name,
-    /// The epoch that began then. The group's new WAL archive has this epoch.
+    /// The epoch that began when the group was resumed. The group's new WAL archive has this epoch.
     pub epoch: Epoch,
 }
 
@@ -85,7 +88,7 @@ pub struct Resumed {
 #[serde(deny_unknown_fields)]
 pub struct Record {
     pub mark: Option<Mark>,
-    /// Set while the group's primary is closed because it went back in time.
+    /// Set while the group's primary is closed to clients because it went back in time.
     pub finding: Option<Finding>,
     /// Set while the primary's agent carries out an operator's choice.
     pub choice: Option<Choice>,
@@ -97,7 +100,8 @@ pub struct Record {
 pub struct Report {
     pub position: WalPosition,
     pub finding: Option<Finding>,
-    /// The agent asks for a mark in State, because rows have changed since it last asked.
+    /// The agent asks the registry to commit this position to State, because rows have changed since the agent's last
+    /// such request.
     pub persist: bool,
 }
 
@@ -135,7 +139,7 @@ impl fmt::Display for Finding {
 }
 
 impl State {
-    /// Whether a group's primary is closed because it went back in time.
+    /// Whether a group's primary is closed to clients because it went back in time.
     pub fn is_reverted(&self, group: &Name) -> bool {
         finding(self, group).is_some()
     }
@@ -145,7 +149,7 @@ fn finding(state: &State, group: &Name) -> Option<Finding> {
     state.wal_positions.get(group)?.finding
 }
 
-/// The choice that a group's agent has not finished carrying out.
+/// The operator's choice, if the group's agent is still carrying it out.
 pub fn choice<'a>(state: &'a State, group: &Name) -> Option<&'a Choice> {
     state.wal_positions.get(group)?.choice.as_ref()
 }
@@ -155,7 +159,7 @@ pub fn resumed<'a>(state: &'a State, group: &Name) -> Option<&'a Resumed> {
     state.wal_positions.get(group)?.resumed.as_ref()
 }
 
-/// What was found about the group's primary, and what the operator can do.
+/// If the group's primary went back in time, describes the evidence and the next step.
 pub fn explain(state: &State, group: &Group) -> Option<String> {
     let name = &group.name;
     let found = finding(state, name)?;
@@ -170,12 +174,12 @@ pub fn explain(state: &State, group: &Group) -> Option<String> {
     Some(format!("{found}. {next}"))
 }
 
-/// Whether the group's primary can open again only through an election.
+/// Whether the group needs an election before its primary can admit clients again.
 fn needs_election(state: &State, group: &Group) -> bool {
     group.members.len() > 1 || !state.has_primary(&group.name)
 }
 
-/// Decides what follows from a report of the group's primary. `remembered` is the mark in the leader's memory.
+/// Decides how to handle a report from the group's primary. `remembered` is the mark in the leader's memory.
 pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &Report) -> Review {
     let (name, position) = (group.name.clone(), report.position);
     let known = finding(state, &name);
@@ -189,7 +193,7 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     if seen.is_some_and(|seen| position.is_behind(&seen)) {
         return Review { seen, remembered, order: None };
     }
-    // A group without tenants has no mark, because a recovery may replace its server.
+    // A group without tenants gets no mark, because a recovery may replace the group's server with a restored server.
     let has_tenants = state.databases_in(&name) > 0;
     let mark = has_tenants.then(|| Mark { member: group.primary.clone(), epoch: group.epoch, position });
     let stored = state.wal_positions.get(&name).and_then(|record| record.mark.as_ref());
@@ -207,7 +211,8 @@ pub fn blocks(state: &State, group: &Group, transition: &Transition) -> bool {
         && matches!(transition, Transition::Promote { candidate, .. } if *candidate == group.primary)
 }
 
-/// The order to commit instead of this transition, if it would promote a former primary that has lost WAL.
+/// Checks whether this transition would promote a former primary that has lost WAL. If so, returns the order to commit
+/// instead of the transition.
 pub fn found_in_election(
     state: &State,
     group: &Group,
@@ -218,7 +223,8 @@ pub fn found_in_election(
     let Transition::Promote { candidate, position: lsn, .. } = transition else {
         return None;
     };
-    // A restored registry does not know the failovers after its backup, which may have rewound the candidate.
+    // Skip the check after a restore of the registry. A failover after the registry's backup may have rewound the
+    // candidate, and the restored registry would not know about that failover.
     if *candidate != group.primary || state.replication_of(group).is_restored() {
         return None;
     }
@@ -246,7 +252,7 @@ fn marks<'a>(
     stored.into_iter().chain(remembered).filter(counts).map(|mark| mark.position)
 }
 
-/// Ends a group's finding. Call this when the group has a new primary.
+/// Clears a group's finding and the operator's choice. Call this when the group has a new primary.
 pub(crate) fn end(state: &mut State, group: &Name) {
     if let Some(record) = state.wal_positions.get_mut(group) {
         (record.finding, record.choice) = (None, None);

@@ -1,4 +1,5 @@
-//! The commands that record a primary's WAL position, close a primary that went back in time, and resume it.
+//! The commands about a primary's WAL position. They record the position, keep clients away from a primary that went
+//! back in time, and resume such a primary.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,8 @@ pub enum Order {
     Mark { group: Name, mark: Option<Mark> },
     /// The group's primary went back in time.
     Found { group: Name, member: Name, finding: Finding },
-    /// The group's primary is no longer behind. Also replaces the group's mark.
+    /// Clears the finding, because the primary is no longer behind its recorded position. Also replaces the group's
+    /// mark.
     End { group: Name, mark: Option<Mark> },
     /// An operator has chosen how the group continues.
     Resume { group: Name, requested: Requested, reason: String },

@@ -24,8 +24,8 @@ pub fn is_outdated(member: &Member) -> bool {
     member.facts.config.as_ref().is_some_and(|status| status.programs_replaced)
 }
 
-/// Whether a member is due for an automatic restart to apply `wal_level = logical`. This happens only in a group that
-/// has a maintenance window, so that creating a change stream causes no unexpected outage.
+/// Whether a member is due for an automatic restart to apply `wal_level = logical`. Such a restart happens only if the
+/// group has a maintenance window. Otherwise creating a change stream could cause an unexpected outage.
 pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool {
     let config = state.group_configs.get(&group.name);
     let status = member.facts.config.as_ref();
@@ -47,7 +47,8 @@ pub fn hindrance(state: &State, group: &Group, now: Stamp) -> Option<String> {
     Some(format!("the maintenance window is {window}"))
 }
 
-/// The next automatic step. A restart that an operator requested goes first, and makes the automatic one unnecessary.
+/// The next automatic step. Returns `None` while a restart that an operator requested is pending, because that restart
+/// makes an automatic restart unnecessary.
 pub fn next<'a>(state: &State, group: &'a Group, seen: &Observation, now: Stamp) -> Option<Step<'a>> {
     let present = || group.members.iter().filter(|m| seen.reports.contains_key(&m.name));
     let is_due = |member: &Member| is_outdated(member) || is_due_for_streams(state, group, member);

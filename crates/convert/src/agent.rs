@@ -40,7 +40,7 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
 
 /// Converts an order for an agent to run a step.
 ///
-/// The tenant may already be deleted if the step expires its backups. The tenant's spec then holds only the id.
+/// A step that expires backups can run after its tenant was deleted. The tenant's spec then holds only the id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
@@ -195,9 +195,9 @@ pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // An error here would end the agent's session, and a bad schema folder must not cause that. So entries with an
-    // invalid name, and entries beyond `UNUSABLE_MAX`, are dropped. Both cases are safe. No tenant can use a folder
-    // whose name is invalid. And a step that uses an unusable folder finds the problem itself.
+    // Returning an error would end the agent's session, which is too drastic for a bad schema folder. So drop entries
+    // with an invalid name, and entries beyond `UNUSABLE_MAX`. Dropping them is safe: no tenant can use a folder
+    // whose name is invalid, and a step that needs an unusable folder detects the problem itself.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))
@@ -242,7 +242,7 @@ pub(super) fn endpoints_from_wire(field: &str, wire: &[v1::Endpoint]) -> Result<
     Ok(endpoints)
 }
 
-/// Validates an endpoint strictly, because services connect to it and write it into their files.
+/// Validates an endpoint strictly, because services connect to the endpoint and write its fields into their files.
 fn endpoint_from_wire(field: &str, wire: &v1::Endpoint) -> Result<Endpoint, BadField> {
     let bad = |name: &str, why: &str| BadField::new(format!("{field}.{name}"), why);
     let port = u16::try_from(wire.port).ok().filter(|port| *port != 0);

@@ -79,8 +79,8 @@ pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy:
         let ms = |length| {
             let length =
                 time::length(&length).ok_or_else(|| BadField::new(field, "is not a valid duration"))?;
-            // Round up. Otherwise an interval under 1 ms would become 0 and turn the schedule off, instead of being
-            // refused.
+            // Round up, so that an interval under 1 ms is later refused as too short. Rounding down would give 0,
+            // which turns the schedule off.
             Ok(u64::try_from(length.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
         };
         length.map(ms).transpose()

@@ -29,7 +29,7 @@ pub fn verdict(member: &Name, from: Verdict) -> v1::MemberStoreCheck {
     v1::MemberStoreCheck { member: member.to_string(), state: state.into(), detail }
 }
 
-/// How far a store lags behind the store that it is a copy of. `None` if the store is not a copy.
+/// How far a copy of a store lags behind the original store. `None` if `store` is not a copy.
 pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::StoreCopyStatus> {
     let lag = store::copy::lag(state, store, now)?;
     Some(v1::StoreCopyStatus {

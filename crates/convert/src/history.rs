@@ -1,4 +1,4 @@
-//! Converts the load history: its data points and event marks.
+//! Converts the load history: its data points, and the marks that show events such as failovers.
 
 use reeve_domain::Stamp;
 use reeve_domain::monitoring::history::marks::{Kind, Mark};

@@ -1,7 +1,7 @@
 //! Builds the "subject" of a key change, which is a text that identifies the change.
 //!
-//! A caller who requests the change must prove that they can open the key ring. The proof is derived from the subject,
-//! so it is valid only for that change.
+//! A caller who requests the change must prove that they can decrypt the key ring. The proof is derived from the
+//! subject, so it cannot be reused for a different change.
 
 use reeve_domain::digest;
 

@@ -153,7 +153,8 @@ fn warns(result: &TenantResult) -> bool {
     result.outcome == Outcome::Done && result.detail.contains(WARNING)
 }
 
-/// One tenant of a run. A tenant whose operation is running has no detail, because its progress is not kept in State.
+/// One tenant of a run. `detail` is empty while the tenant's operation is running, because State does not store the
+/// operation's progress.
 pub fn tenant(state: &State, run: &Run, id: &TenantId) -> Option<v1::MaintenanceTenant> {
     let tenant = state.tenants.get(id)?;
     let mut row = v1::MaintenanceTenant {

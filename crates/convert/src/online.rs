@@ -31,8 +31,9 @@ const VERIFIER_BYTES_MAX: usize = 256;
 
 /// Reads the options of a move, a drain or an upgrade.
 ///
-/// A cluster whose version is below release 0.3 cannot store options, so the result is `None` for such a cluster.
-/// However, the options are never dropped if the request sets a pause limit, a manual switch or `online_only`.
+/// A cluster whose version is below release 0.3 cannot store options, so the result is normally `None` for such a
+/// cluster. But if the request sets a pause limit, a manual switch or `online_only`, the options are returned anyway,
+/// so that they are not silently ignored.
 pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
     let options = match wire {
         None => Options::default(),
@@ -59,7 +60,7 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
     Ok((state.cluster.version >= version::RELEASE_0_3 || !is_plain).then_some(options))
 }
 
-/// Reads the switch mode of an import that follows its source, which means that it replicates the source's changes.
+/// Reads the switch mode of an import that follows its source. Such an import keeps replicating the source's changes.
 /// Returns `None` for any other import.
 pub fn follow_from_wire(wire: &v1::Import) -> Result<Option<SwitchMode>, BadField> {
     let mode = switch_mode("import.switch_mode", wire.switch_mode)?;
@@ -268,7 +269,7 @@ pub(super) fn plan_from_wire(wire: &v1::MovePlan) -> Plan {
     }
 }
 
-/// Refuses anything but a SCRAM verifier, so that no password is stored.
+/// Accepts only a SCRAM verifier, so that a plaintext password is never stored.
 pub(super) fn published_from_wire(wire: v1::ChangesPublished) -> Result<StepResult, BadField> {
     const FIELD: &str = "changes_published.verifier";
     line(FIELD, &wire.verifier, VERIFIER_BYTES_MAX)?;
@@ -342,7 +343,8 @@ fn target(state: &State, operation: &Operation) -> Option<v1::MoveTarget> {
     })
 }
 
-/// Reads an agent's `SyncMove` request, which starts or ends a hold on the tenant.
+/// Reads an agent's `SyncMove` request, which starts or ends a hold. During a hold, the tenant's clients delay new
+/// transactions.
 pub fn hold_from_wire(caller: Name, wire: &v1::SyncMoveRequest) -> Result<SetHold, BadField> {
     let (key, operation, direction) = agent::key_from_wire(wire.key.as_ref())?;
     if direction != reeve_domain::machine::operation::Direction::Forward {

@@ -20,7 +20,8 @@ pub fn state(status: Status) -> v1::tenant::State {
 
 /// Converts a resolution, and keeps only the endpoints in `network`.
 ///
-/// `server_ca_pem` is the CA that the resolution's [`Trust`] refers to. It is empty if the client already has that CA.
+/// `server_ca_pem` is the CA that the resolution's [`Trust`] refers to. Pass an empty string if the client already has
+/// that CA.
 pub fn resolution(from: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
     let replicas = from.replicas.as_deref();
     let in_network = |all: &[Endpoint]| all.iter().filter(|e| e.is_in(network)).map(endpoint).collect();

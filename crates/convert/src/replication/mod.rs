@@ -26,10 +26,11 @@ use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
 use reeve_proto::v1::manage_replication_request::resume_reverted::Choice as WireChoice;
 
-/// This exceeds the number of members that a group can have, because a primary may still list standbys that were just
-/// removed.
+/// The most standbys or peers in one report. This exceeds the number of members that a group can have, because a
+/// primary may still list standbys that were just removed.
 const STANDBYS_MAX: usize = 16;
-/// This exceeds the number of change streams that a group can have, because a standby may still have old slots.
+/// The most replication slots that are read from one report. This exceeds the number of change streams that a group
+/// can have, because a standby may still have old slots.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
@@ -45,15 +46,17 @@ pub struct ReportDetails {
     pub replay_lags_ms: BTreeMap<Name, u64>,
     pub error: String,
     pub diverged: Option<v1::DivergedWal>,
-    /// The standbys that need WAL that the primary has already removed. Only a primary reports this.
+    /// The standbys for which the primary no longer has the required WAL. Only a primary reports this.
     pub lost_slots: BTreeSet<Name>,
     /// The revision of the last reinit request that the member has carried out.
     pub reinit_revision: Revision,
-    /// The revision of the list of admitted tenants that PostgreSQL is enforcing. Only a primary reports this.
+    /// The revision of the admission list that PostgreSQL is enforcing. That list names the tenants that may connect.
+    /// Only a primary reports this.
     pub admitted_revision: Revision,
-    /// The slots of change streams that the member could use after a promotion. Only a standby reports this.
+    /// The change streams' replication slots that would be usable if this member were promoted. Only a standby reports
+    /// this.
     pub synced_slots: BTreeSet<String>,
-    /// How much WAL a member must keep in order to retain all WAL that is not archived yet.
+    /// How many megabytes of WAL a member must keep, so that no WAL is removed before it is archived.
     pub needed_wal_mb: u64,
 }
 
@@ -98,8 +101,8 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
     }
 }
 
-/// Reads a report. A text that is too long is truncated instead of refused, because a refused report would not renew
-/// the primary's lease.
+/// Reads a report. If a text is too long, it is truncated. Refusing the report instead would keep the primary from
+/// renewing its lease.
 pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
     let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
     let role = match wire.role() {
@@ -178,8 +181,9 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
-    // Also list the members that have not rejoined yet and that the group still waits for. Without them, the caller
-    // might conclude that it has no peers, and start as a primary by itself.
+    // A restored registry does not know the members that joined after its backup, and waits for them to join again.
+    // List those members too. Otherwise the caller might conclude that it has no peers, and start as a primary by
+    // itself.
     let forgotten = replication
         .forgotten_members()
         .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });
@@ -228,12 +232,12 @@ pub fn admission(state: &State, group: &Group) -> v1::GetAdmissionResponse {
 pub enum RequestedAction {
     /// A switchover. The registry's leader checks the given target, or chooses a target if none is given.
     Switchover(Option<Name>),
-    /// The registry's leader looks up which diverged WAL this member has reported.
+    /// Dismisses this member's diverged WAL. The registry's leader looks that WAL up in the member's report.
     DismissWal(Name),
     Other(Action),
-    /// Changes to the group's policy. They work even if the group has no standby and no member has reported.
+    /// Changes to the group's policy. Applying them requires neither a standby nor a report from any member.
     Policy(Vec<Edit>),
-    /// How to resume a primary that went back in time.
+    /// Resumes a primary that went back in time, for example because its machine was reverted to a snapshot.
     ResumeReverted(Requested),
 }
 

@@ -21,7 +21,8 @@ pub struct LeaderView {
     pub seen: Observation,
     /// The details of each report in `seen`.
     pub details: BTreeMap<Name, ReportDetails>,
-    /// The end of the primary's WAL, from the last report that it sent as a primary. That report may be of any age.
+    /// The end of the primary's WAL. It comes from the last report in which that member had the role of primary,
+    /// however old that report is.
     pub primary_lsn: Option<u64>,
     /// The role in each report in `seen`.
     pub roles: handover::Roles,

@@ -36,8 +36,8 @@ impl TenantCounts {
         census
     }
 
-    /// Updates the counts to match a newer state. All tenants are scanned only if the oldest credential is gone and
-    /// the next oldest must be found.
+    /// Updates the counts to match a newer state. Normally this reads only the tenants that changed. If the oldest
+    /// credential is gone, it scans all tenants to find the next oldest.
     pub fn take(&mut self, state: &State) {
         let before = std::mem::replace(&mut self.counted, state.tenants.clone());
         for change in before.diff(&state.tenants) {

@@ -7,8 +7,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The region and a description of each copy of the tenant's data. If a store has a mirror, the mirror is assumed to
-/// hold the same data, because agents may be copying that data right now.
+/// Lists each copy of the tenant's data, as a region and a description. If a backup store is mirrored to a second
+/// store, both stores are listed. Even if the mirror lacks the data so far, agents may be copying it there right now.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
     let mut copies = BTreeSet::new();
     let mut add_group = |name: &Name, what: &str| {
@@ -50,8 +50,8 @@ pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, Strin
     copies
 }
 
-/// The WAL archives that may hold the tenant's data. These are all archives of its current group, and any archive of a
-/// former group that goes back to a time when the tenant had a database there.
+/// The WAL archives that may hold the tenant's data. All archives of the tenant's current group are included. An
+/// archive of a former group is included if it covers a time when the tenant had a database on that group.
 fn archives<'a>(state: &'a State, tenant: &Tenant) -> Vec<&'a wal_archive::ArchiveRef> {
     let mut found: Vec<_> = wal_archive::of(state, &tenant.placement.group).iter().collect();
     if let Some(catalog) = state.backups.get(&tenant.id) {

@@ -1,4 +1,4 @@
-//! Per-database PostgreSQL settings, which a tenant keeps from the database that it was imported from.
+//! Per-database PostgreSQL settings. An imported tenant keeps these settings from its source database.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ pub type DatabaseSettings = BTreeMap<String, String>;
 /// The capability that an agent reports if it applies a database's settings and can allow large objects.
 pub const CAPABILITY: &str = "database_settings";
 
-/// The allowed settings. They are harmless: any session can change them for itself, and the agent's own sessions
-/// override the ones that the agent depends on. Custom settings are not allowed, because they may belong to an
-/// extension or hold a secret.
+/// The allowed settings. They are harmless, because any session can already change them for itself. If the agent
+/// depends on one of these settings, it overrides that setting in its own sessions. Custom settings are not allowed,
+/// because they may belong to an extension or hold a secret.
 const ALLOWED: &str = "search_path timezone timezone_abbreviations datestyle intervalstyle bytea_output \
     extra_float_digits default_text_search_config default_transaction_isolation statement_timeout lock_timeout \
     idle_in_transaction_session_timeout work_mem maintenance_work_mem jit random_page_cost effective_cache_size \
@@ -41,7 +41,7 @@ pub fn check(name: &str, value: &str) -> Result<String, SettingError> {
 }
 
 /// Why a group cannot hold a database that has settings or may have large objects. The standbys' agents are checked
-/// too, because an older agent would remove the settings once its standby is promoted.
+/// too. If a standby with an older agent were promoted, that agent would remove the settings.
 pub(crate) fn obstacle(group: &Group) -> Option<String> {
     let mut members = group.members.iter();
     let agent = &members.find(|m| !m.facts.steps.contains(CAPABILITY))?.name;

@@ -1,5 +1,5 @@
 //! Changes a tenant's allowed regions, class, connection limit and quota. A change is refused if the tenant's existing
-//! data would violate it.
+//! data would violate the new value.
 
 use std::fmt;
 
@@ -61,11 +61,12 @@ pub struct Limits {
 pub struct SetQuota {
     /// `None` removes the quota.
     pub quota: Option<Quota>,
-    /// The database's size as the leader knew it. `None`: it is not known, or the caller accepts any size.
+    /// The database's size as the leader knew it. The new quota is checked against this size. `None` skips that check,
+    /// either because the size is unknown or because the caller accepts any size.
     pub size_bytes: Option<u64>,
 }
 
-/// An update that also changes limits. It is applied entirely or not at all.
+/// A tenant update combined with changes to the tenant's limits. It is applied entirely or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Set {

@@ -1,4 +1,4 @@
-//! Which tenants were copied from which, and where a tenant's rows were exported or streamed to.
+//! Traces where a tenant's rows have gone: to copies of the tenant, to exports and to change streams.
 //!
 //! A tenant's first audit record shows how the tenant was created. Every release writes these records, and they are
 //! never removed. So a copy of a copy can be traced even after the intermediate copy is deleted.
@@ -15,7 +15,7 @@ use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Replaces the name of a tenant that the caller may not see.
+/// The text that is shown instead of a tenant's name if the caller is not allowed to see that tenant.
 const HIDDEN: &str = "(hidden)";
 
 /// How the tenants of a fleet were made.
@@ -27,7 +27,8 @@ pub struct Lineage {
     earlier: BTreeMap<TenantId, TenantId>,
     created: BTreeMap<TenantId, Stamp>,
     imported: BTreeMap<TenantId, Stamp>,
-    /// Tenants that a registry restore rebuilt from agents' records, which do not show how they were created.
+    /// Tenants that a registry restore rebuilt from agents' records. Those records do not show how a tenant was
+    /// created.
     untraced: BTreeSet<TenantId>,
     /// Why the first audit records of some tenants were not read.
     pub incomplete: Option<String>,
@@ -66,7 +67,7 @@ pub struct Family {
 pub struct Relative {
     pub id: TenantId,
     pub name: String,
-    /// This relative is the family's own tenant, under the id that it had before an undelete.
+    /// This relative is not a copy. It is the family's tenant itself, under the id that it had before an undelete.
     pub is_earlier_id: bool,
     /// This relative, or a copy that it descends from, was masked.
     pub masked: bool,
@@ -96,7 +97,8 @@ pub struct Destination {
 }
 
 impl Lineage {
-    /// Starts a lineage with the existing copies that State lists. [`Lineage::add`] adds the rest.
+    /// Starts a lineage with the existing copies that State lists. [`Lineage::add`] adds the other tenants from their
+    /// audit records.
     pub fn of(state: &State) -> Lineage {
         let mut lineage = Lineage::default();
         for (id, copy) in &state.masks.copies {
@@ -127,7 +129,8 @@ impl Lineage {
         children.insert(child.clone(), Link { slug, masked });
     }
 
-    /// A tenant's family. [`Family::add`] completes it from the audit records of its members.
+    /// A tenant's family. To complete the family, pass the audit records of the tenant and its relatives to
+    /// [`Family::add`].
     pub fn family(&self, state: &State, tenant: &TenantId, sees: &dyn Fn(&TenantId) -> bool) -> Family {
         let name_of = |id: &TenantId, otherwise: &str| match sees(id) {
             true => tenants::slug(state, id).unwrap_or(otherwise).to_owned(),
@@ -156,7 +159,8 @@ impl Lineage {
                     name: name_of(id, link.slug.as_ref().unwrap_or(&parent.name)),
                     is_earlier_id: false,
                     masked: parent.masked || link.masked,
-                    // Release 0.1 did not mark its copies in `cdc.copies`, so they all count as having gone live.
+                    // A copy counts as live unless `cdc.copies` lists it. Release 0.1 did not fill that list, so all
+                    // copies that it made count as live.
                     gone_live: parent.gone_live || !state.cdc.copies.contains(id),
                     hidden: !sees(id),
                 });
@@ -263,8 +267,9 @@ fn destination_of(state: &State, stream: &crate::stream::cdc::Stream) -> Option<
     })
 }
 
-/// Records the sinks of streams that are about to be removed or edited. The audit log cannot supply them later, because
-/// a channel's stream leaves no record in the audit chains of its tenants.
+/// Records the sinks of streams that are about to be removed or edited. These sinks could not be found in the audit
+/// log later. A stream that is defined for a whole channel leaves no record in the audit chains of the channel's
+/// tenants.
 pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::stream::cdc::Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

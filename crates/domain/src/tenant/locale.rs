@@ -1,6 +1,7 @@
 //! The ICU locale by which a tenant's database sorts text.
 
-/// The two-letter languages that ICU has data for. ICU accepts any other code and silently sorts by its root locale.
+/// The two-letter languages that ICU has data for. ICU does not reject other codes. Instead, it silently falls back to
+/// the root locale.
 const LANGUAGES: &str = "af ak am ar as az ba be bg bm bn bo br bs ca ce cs cv cy da de dz ee el en eo es et eu fa ff \
     fi fo fr fy ga gd gl gu gv ha he hi hr hu hy ia id ie ig ii is it ja jv ka ki kk kl km kn ko ks ku kw ky lb lg ln \
     lo lt lu lv mg mi mk ml mn mr ms mt my nb nd ne nl nn no oc om or os pa pl ps pt qu rm rn ro ru rw sa sc sd se sg \

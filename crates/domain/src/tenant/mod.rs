@@ -46,7 +46,7 @@ pub struct Tenant {
     pub display_name: String,
     pub status: Status,
     pub access_mode: AccessMode,
-    /// The regions in which its data may be stored. The first is its home region.
+    /// The regions in which the tenant's data may be stored. The first is the tenant's home region.
     pub regions: Vec<Name>,
     pub class: Class,
     /// The claims by which clients look the tenant up, including the slug. Resolutions and events share this list
@@ -69,10 +69,11 @@ pub struct Tenant {
     /// The operation that has locked the tenant.
     pub operation: Option<OperationId>,
     /// A conflict that a registry restore found. Clients get no endpoints for the tenant until an operator settles the
-    /// conflict. The field is not serialized while `None`, so that earlier states keep their hashes.
+    /// conflict. The field is not serialized while `None`, so that a state written before the field existed keeps its
+    /// hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dispute: Option<Box<RestoreConflict>>,
-    /// Why its login probe fails. Not serialized while the probe succeeds.
+    /// Why the agent's login probe of the tenant fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
     /// The cached hash of the tenant's row. The hash is computed when an audit record first needs it.
@@ -136,12 +137,12 @@ pub struct Placement {
     pub number: PlacementNumber,
 }
 
-/// The schema version that a tenant should have, and the one that it has.
+/// A tenant's target schema version and its applied schema version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schema {
     pub channel: Name,
-    /// The version that the tenant is pinned at. 0: it is not pinned, and follows its channel.
+    /// The version that the tenant is pinned at. 0 means that the tenant is not pinned, and follows its channel.
     pub target: u32,
     pub applied: u32,
     pub checksum: String,
@@ -180,7 +181,7 @@ impl Tenant {
         }
     }
 
-    /// Whether its database is complete, and not being removed.
+    /// Whether the tenant's database has been fully created and is not being removed.
     pub fn has_database(&self) -> bool {
         matches!(self.status, Status::Active | Status::Suspended)
     }
@@ -226,7 +227,7 @@ pub struct Create {
     pub display_name: String,
     pub regions: Vec<Name>,
     pub class: Class,
-    /// Its claims other than the slug.
+    /// The tenant's claims, except the slug.
     pub claims: Vec<Claim>,
     pub channel: Name,
     pub target: u32,
@@ -407,7 +408,8 @@ pub struct Update {
 }
 
 impl Update {
-    /// The text of its audit record. Subject claims can identify people, so only domain claims are spelled out.
+    /// The text of the update's audit record. It lists only the domain claims, because subject claims can identify
+    /// people.
     pub(crate) fn summary(&self) -> String {
         let Some(claims) = &self.claims else {
             return String::new();
@@ -480,7 +482,7 @@ fn checked_claims(state: &State, tenant: &Tenant, wanted: Vec<Claim>) -> Result<
     }
 }
 
-/// Stops resolving an active tenant.
+/// Suspends an active tenant, so that clients can no longer resolve it.
 pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
     let is_begun = operation::is_begun(state, id) && !other_operations::allows_suspension(state, id);
     state.edit_tenant(id, at, |tenant| {
@@ -494,7 +496,8 @@ pub fn suspend(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Resul
     })
 }
 
-/// Resumes a suspended tenant. This also clears a restore conflict, and gives the tenant back the claims that it lost.
+/// Resumes a suspended tenant. If a registry restore found a conflict for the tenant, this also clears the conflict,
+/// and gives back the claims that the tenant lost in the restore.
 pub fn resume(state: &mut State, at: Stamp, id: &TenantId, etag: &str) -> Result<Change, Refusal> {
     let lost = state.tenant(id)?.dispute.as_ref().map_or_else(Vec::new, |dispute| dispute.claims.clone());
     if let Some(taken) = lost.iter().find(|claim| state.claims.contains_key(*claim)) {

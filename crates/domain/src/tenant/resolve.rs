@@ -36,18 +36,19 @@ pub struct Resolution {
     /// Why the agent's login probe fails. Not serialized while the probe succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<Box<Unready>>,
-    /// Not stored: watches are served from memory, and earlier releases must be able to read archived events.
+    /// This field is not serialized, so that earlier releases can still read archived events. Watches still deliver
+    /// the field, because they are served from memory.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
     /// Set in any of these cases: the group has standbys, the group is external, the tenant's online move is
-    /// switching, or the primary has not yet admitted the tenant. Never set for a fenced group. Not stored, like
+    /// switching, or the primary has not yet admitted the tenant. Never set for a fenced group. Not serialized, like
     /// `settings`.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
-    /// Not stored, like `settings`.
+    /// Not serialized, like `settings`.
     #[serde(skip)]
     pub attributes: Attributes,
-    /// Not stored, like `settings`.
+    /// Not serialized, like `settings`.
     #[serde(skip)]
     pub trust: Trust,
 }
@@ -113,7 +114,7 @@ impl Resolution {
         self.status == Status::Active && !self.write.is_empty()
     }
 
-    /// Whether the tenant is unavailable only until its group has a primary that admits the tenant.
+    /// Whether the tenant is temporarily unavailable because its group has no primary that admits the tenant yet.
     pub fn is_changing_primary(&self) -> bool {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
     }
@@ -173,7 +174,8 @@ pub fn of(state: &State, tenant: &Tenant) -> Resolution {
     }
 }
 
-/// The group's epoch, not counting epochs that only handed an external server to another agent.
+/// The epoch that clients see. An external group's epoch also increases when another agent takes over the same server.
+/// Those increases are subtracted here, because a higher epoch makes clients abort their transactions.
 fn server_epoch(state: &State, group: &Group) -> Epoch {
     let external = state.external_groups.get(&group.name);
     let skipped = external.map_or(0, |external| external.agent_epochs);

@@ -20,7 +20,7 @@ const REJECTED_PAUSE_MAX_MS: u64 = 300_000;
 /// The pause after each rejection. It limits the rate of requests to an endpoint that rejects everything.
 const AFTER_REJECTION_MS: u64 = 50;
 
-/// A webhook's delivery progress. A new leader continues from the copy in State.
+/// A webhook's delivery progress. A copy is stored in State, so that a new leader can continue the deliveries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
@@ -134,7 +134,7 @@ impl Delivery {
             Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
                 // If this is the first failure of an outage, the event itself may have caused the outage. So count
-                // the failure as a rejection too, which makes other subjects go first.
+                // the failure as a rejection too. That delays the event's retry, and other subjects go first.
                 let retry = match self.outages {
                     0 => (rejections + 1, due),
                     _ => (rejections, now),
@@ -168,8 +168,8 @@ impl Delivery {
     }
 
     /// Counts the events that were dropped from the log before they were delivered. The count is approximate, because
-    /// those events can no longer be read. It includes events that the webhook did not want, and it counts only one
-    /// event for each blocked subject.
+    /// those events can no longer be read. So the count includes events that the webhook did not want, and includes
+    /// only one event for each blocked subject.
     fn count_missed(&mut self, log: &EventLog) {
         let (dropped, progress) = (log.dropped(), &mut self.progress);
         progress.missed += dropped.saturating_sub(progress.scanned);

@@ -1,4 +1,4 @@
-//! Detects lifecycle events by comparing the state before and after each change, so that no command has to emit events.
+//! Detects lifecycle events by comparing the state before and after each change. Commands emit no events themselves.
 
 use imbl::ordmap::DiffItem;
 
@@ -113,8 +113,8 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
         (tenant::Status::Suspended, tenant::Status::Active) => found.push((EventType::TenantResumed, data())),
         _ => {}
     }
-    // Only a move is reported here. A recovery also changes the tenant's group, but at its start, when it may still
-    // be undone. So `of_operation` reports a recovery once the recovery has finished.
+    // Only a move is reported here. A recovery changes the tenant's group too, but it does so at the start, and the
+    // recovery may still be undone after that. So `of_operation` reports a recovery once it has finished.
     if old.placement.group != new.placement.group && is_held_by(before, old, Kind::Move) && new.has_database()
     {
         let moved = Data {
@@ -174,7 +174,7 @@ fn of_operation(
                 found.push((EventType::TenantRestored, versioned("recover")));
             }
         },
-        // A move back restores the data from before the move.
+        // Moving a tenant back restores the data that the tenant had before the original move.
         Some(Task::MoveBack(_)) if new.kind == Kind::Move => {
             found.push((EventType::TenantRestored, versioned("move_back")));
         }
@@ -212,7 +212,7 @@ fn is_fully_erased(state: &State, operation: &Operation) -> bool {
 }
 
 /// Whether a backup has just failed. This includes the backup step of a deletion or a move.
-/// The failure is reported as soon as the undo begins, because the undo may be slow.
+/// The failure is reported as soon as the operation begins to undo its steps, because undoing them may be slow.
 fn is_failed_backup(old: &Operation, new: &Operation) -> bool {
     let was_due = match new.kind {
         Kind::Backup => matches!(old.status, Status::Queued | Status::Running),

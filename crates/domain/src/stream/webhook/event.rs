@@ -137,7 +137,8 @@ pub struct Data {
 }
 
 impl Event {
-    /// The tenant's id, or else the group's name or the approval's id. Events of one subject are delivered in order.
+    /// What the event is about: the tenant's id if there is one, otherwise the group's name or the approval's id.
+    /// Events with the same subject are delivered in order.
     pub fn subject(&self) -> &str {
         let tenant = self.data.tenant_id.as_ref().map(TenantId::as_str);
         tenant

@@ -5,7 +5,7 @@
 //! apply ──► detect (State before and after) ──► EventLog ──► Delivery (the leader, in memory) ──► Progress
 //! ```
 //! An event is committed together with the change that it describes, so no event is lost when the leader changes.
-//! The log is kept only while a webhook exists.
+//! The event log is kept only while at least one webhook exists.
 
 pub mod delivery;
 pub(crate) mod detect;
@@ -85,8 +85,8 @@ pub struct Spec {
     pub ca_pem: String,
     /// The event types to send. An empty set means all types, including types that later releases add.
     pub types: BTreeSet<EventType>,
-    /// The creator's address when the webhook was created or taken over. Policies are evaluated against this address,
-    /// and against `groups` and `single_sign_on`, which were recorded at the same time.
+    /// The network address from which the creator created or took over the webhook. `groups` and `single_sign_on` were
+    /// recorded at the same time. Policies are evaluated against these three fields.
     pub source: String,
     pub groups: Vec<String>,
     pub single_sign_on: bool,
@@ -159,8 +159,9 @@ impl Webhook {
         let is_token = state.identities.tokens.contains_key(&self.creator);
         let has_expired = is_token && token::active(state, &self.creator, now).is_none();
         let known = state.principals.get(&self.creator);
-        // A name can be reused after a revocation, or by a new token. So ignore a principal that has the creator's
-        // name but got it after the webhook was created or taken over.
+        // The creator's name may belong to a different principal by now, because a name can be reused after a
+        // revocation, or by a new token. So ignore a principal that got the name after the webhook was created or
+        // taken over.
         let renewed = |known: &Principal| if is_token { Some(known.created) } else { known.anew };
         let is_same = |known: &&Principal| renewed(known) <= self.taken_over.or(Some(self.created));
         let valid = known.filter(is_same).filter(|known| !known.revoked && !has_expired);

@@ -20,17 +20,18 @@ pub struct Update {
     /// The origin and the whole URL.
     pub url: Option<(String, Sealed)>,
     pub types: Option<BTreeSet<EventType>>,
-    /// Removes the stored credentials before the next three fields apply.
+    /// Removes the stored CA, client certificate and bearer token. The next three fields are applied afterwards.
     pub clear_credentials: bool,
     pub ca_pem: Option<String>,
     pub client_certificate: Option<Sealed>,
     pub bearer_token: Option<Sealed>,
     pub secret: Option<Sealed>,
-    /// How long events are still signed with the old secret too, after `secret` has replaced it.
+    /// After `secret` replaces the old secret, events are signed with both secrets for this long.
     pub overlap_ms: u64,
     /// Makes the actor the webhook's creator.
     pub take_over: bool,
-    /// The actor's address. Like `groups` and `single_sign_on`, it is stored only with a new URL or with `take_over`.
+    /// The actor's network address. This field, `groups` and `single_sign_on` are stored only if the update sets `url`
+    /// or `take_over`.
     pub source: String,
     pub groups: Vec<String>,
     pub single_sign_on: bool,
@@ -56,16 +57,16 @@ impl Webhook {
 
 impl Update {
     /// Whether the update changes which events are sent or where they go. Such an update has the same effect as adding
-    /// a webhook.
+    /// a webhook, so policies also check it as `webhook.create`.
     pub fn changes_subscription(&self) -> bool {
         self.url.is_some() || self.types.is_some() || self.take_over
     }
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // Changing the URL of another principal's webhook needs an explicit take-over. If the creator stayed the
-        // same, an admin could redirect events that only the creator may see. The take-over is not automatic, because
-        // the webhook then sends every event that the actor may see, which may be more than the actor intended.
+        // To change the URL of another principal's webhook, the actor must take the webhook over. Otherwise an admin
+        // could redirect events that only the creator may see. The actor must ask for the take-over explicitly:
+        // afterwards the webhook sends every event that the actor may see, and the actor may not intend that.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",

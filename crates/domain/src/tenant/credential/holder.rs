@@ -24,7 +24,7 @@ pub const INSTANCE_BYTES_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 pub struct CredentialHolder {
     pub principal: String,
-    /// The name of the principal's process. Empty if the client does not send one.
+    /// The name of the principal's process. Empty if the client does not send a name.
     pub instance: String,
     pub oldest: u64,
     pub newest: u64,
@@ -144,7 +144,9 @@ pub fn settled(state: &State, tenant: &TenantId, version: u64) -> bool {
     behind(state, tenant, version).next().is_none()
 }
 
-/// Whether a credential may have unrecorded holders, because it was published before a restore of the registry.
+/// Whether a credential may have unrecorded holders. That is the case if the credential was published before the
+/// registry was restored, because the restored registry does not know which clients read the password after the
+/// backup.
 pub(crate) fn may_be_unknown(state: &State, published: Stamp) -> bool {
     state.cluster.holders_since.is_some_and(|since| published <= since)
 }

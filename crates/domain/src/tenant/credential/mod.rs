@@ -30,7 +30,7 @@ pub struct Credential {
     pub active: Slot,
     pub a: Sealed,
     pub b: Sealed,
-    /// When the current version was published. `None` for the first version, which is as old as its tenant.
+    /// When the current version was published. `None` for the first version, which was created with the tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotated: Option<Stamp>,
 }

@@ -1,8 +1,8 @@
 //! The operation that rotates a tenant's password. A tenant has two logins, and the inactive one gets the new password.
 //!
-//! The new password is stored encrypted before it is sent to PostgreSQL, and is published to clients once a login with
-//! it succeeds. The former password is retired when no client holds it. A rotation can be undone only until it
-//! publishes the new password; after that it must finish.
+//! The registry stores the new password, encrypted, before sending it to PostgreSQL. Once a login with the new
+//! password succeeds, the registry publishes that password to clients. The former password is retired when no client
+//! holds it. A rotation can be undone only until it publishes the new password. After that, the rotation must finish.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +20,10 @@ use crate::tenant::{Status, Tenant};
 
 /// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
-/// A marker for the timeout of the step `drain_clients`: the step stopped waiting for clients because the password
-/// leaked. The value is outside [`GRACE_MS`], so it cannot be mistaken for a real grace period.
+/// The timeout of the step `drain_clients` is set to this value if the step stopped waiting for clients because the
+/// password leaked. The value is outside [`GRACE_MS`], so it cannot be mistaken for a real grace period.
 const NO_GRACE_MS: u64 = 0;
-/// The maximum number of clients that the proof of `drain_clients` lists as still holding an old password.
+/// The step `drain_clients` reports which clients still hold an old password. It names at most this many.
 const NAMED_MAX: usize = 8;
 
 /// Starts a rotation of a tenant's password.
@@ -43,8 +43,8 @@ pub struct Rotate {
 
 /// Opens the operation. If the password has leaked and a rotation is already open, speeds up that rotation instead.
 ///
-/// Refuses a password that was not generated for the next version. That happens when two rotations are requested at
-/// once.
+/// Refuses unless the new password was generated for the next credential version. The versions can differ when two
+/// rotations are requested at once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked || order.turn.priority == Priority::Urgent {
         other_operations::check_urgent_rotation(state, &order.tenant)?;
@@ -71,7 +71,8 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     if operation::is_free(state, tenant, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation, wanted.as_ref()))?;
     } else if let Some(before) = unpublished(state, &order.tenant) {
-        // Both rotations have a password for the same version, so this one could never be published.
+        // The earlier rotation has a password for the same version, and will publish that password first. The new
+        // rotation could then never publish its own.
         return Err(Refusal::OperationInProgress { tenant: order.tenant, operation: before });
     }
     let opening = NewOperation {
@@ -135,7 +136,7 @@ fn unpublished(state: &State, tenant: &TenantId) -> Option<OperationId> {
 }
 
 /// Makes a running or queued rotation stop waiting for clients.
-/// Returns `None` if there is no such rotation, or it has no wait left to skip.
+/// Returns `None` if there is no such rotation, or if the rotation has no remaining wait that could be skipped.
 fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Change>, Refusal> {
     let Some(known) = unretired(state, tenant) else {
         return Ok(None);
@@ -185,8 +186,8 @@ fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Ref
     Ok(())
 }
 
-/// Makes the new password the current one. Clients are notified of that change. After a registry restore, the password
-/// may already be the current one, and is then not published again.
+/// Makes the new password current. Clients are notified of that change. After a registry restore, the new password
+/// may already be current. In that case it is not published again.
 pub(crate) fn publish(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let Some(DesiredChange::Credential(next)) = operation.wanted.clone() else {
         return Ok(());
@@ -225,7 +226,8 @@ pub fn is_leaked(operation: &Operation) -> bool {
     operation.kind == Kind::Rotate && !operation.steps.iter().any(waits)
 }
 
-/// The proof of the step `drain_clients`: which clients were waited for, and whether the grace period ran out.
+/// The lines that the step `drain_clients` records as its proof. They show whether the grace period ran out, and which
+/// clients still held an old password at that time.
 pub(crate) fn drained(state: &State, operation: &Operation, grace_ms: u64) -> Vec<String> {
     let Ok(tenant) = state.tenant(&operation.tenant) else {
         return Vec::new();

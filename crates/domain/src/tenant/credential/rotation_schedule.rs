@@ -18,7 +18,7 @@ pub struct Schedule {
     pub at_once_max: usize,
 }
 
-/// How long to wait before retrying a failed rotation. The cause of the failure rarely goes away at once.
+/// How long to wait before retrying a failed rotation. An immediate retry would usually fail for the same reason.
 const AGAIN_MS: u64 = 3_600_000;
 
 /// The active tenants whose credential is older than the schedule allows, oldest first. `census` must have been

@@ -20,11 +20,11 @@ use crate::values::{Name, Slug};
 pub struct Start {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The text from [`confirmation`], typed as confirmation.
+    /// The text that the user typed to confirm the erasure. It must match [`confirmation`].
     pub confirm: String,
 }
 
-/// What the registry keeps of an erased tenant, for its receipt.
+/// The registry's record of an erased tenant. The erasure's receipt is built from this record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erasure {
@@ -43,8 +43,8 @@ pub struct Erasure {
     /// The ids of the root keys that may have encrypted the tenant's keys, and of the WAL keys that may have encrypted
     /// its rows.
     pub root_keys: BTreeSet<String>,
-    /// The providers' keys and recovery keys that can decrypt a key ring containing one of `root_keys`. They matter
-    /// even after the ring has changed, because a copy of the old ring may exist.
+    /// The keys that can decrypt a key ring that contains one of `root_keys`. Each is either a key provider's key or a
+    /// recovery key. These keys matter even after the ring has changed, because a copy of the old ring may exist.
     pub providers: BTreeSet<String>,
 }
 
@@ -63,12 +63,13 @@ pub struct Erase {
     pub ids: BTreeSet<TenantId>,
     /// For each step, the group whose primary runs it and the stores that it erases.
     pub steps: Vec<(Name, Vec<Name>)>,
-    /// One placeholder for each store, which lets the agents open that store. These are not real backups.
+    /// One placeholder backup for each store. These backups do not exist. They are listed only so that the agents can
+    /// open the stores.
     pub stores: Vec<BackupRef>,
 }
 
-/// The deleted or erased tenants with this id or slug. A slug matches an erased tenant only if it matches no deleted
-/// tenant.
+/// The deleted or erased tenants with this id or slug. For a slug, erased tenants are searched only if no deleted
+/// tenant has that slug.
 pub fn find<'a>(state: &'a State, text: &str) -> Vec<&'a TenantId> {
     if let Ok(id) = TenantId::parse(text) {
         let known = state.tombstones.get_key_value(&id).map(|(id, _)| id);
@@ -158,8 +159,9 @@ fn ring_keys(state: &State) -> BTreeSet<String> {
     providers(state).into_iter().chain(recovery_keys(state)).collect()
 }
 
-/// Called when a ring is staged. The ring may still contain a key that encrypted an erased tenant's data. The ring's
-/// provider and recovery key can then decrypt that key, so both are added to the tenant's erasure.
+/// Called when a new key ring is staged. The new ring may still contain a root key or WAL key that encrypted an erased
+/// tenant's data. The provider's key and the recovery key can both decrypt the ring, so in that case both are added to
+/// the tenant's erasure.
 pub(crate) fn note_providers(state: &mut State) {
     let (root_keys, providers) = (root_keys(state), ring_keys(state));
     for (id, mut erasure) in state.erasures.clone() {
@@ -170,7 +172,8 @@ pub(crate) fn note_providers(state: &mut State) {
     }
 }
 
-/// Whether a store is known to hold backups or their keys. If so, an empty folder means that the store is not mounted.
+/// Whether a store is known to hold backups or their keys. If the folder of such a store is empty, the store is not
+/// mounted.
 pub fn has_backups(state: &State, store: &Name) -> bool {
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     state.store_copies.get(store).is_some_and(|copy| copy.is_started)
@@ -208,8 +211,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         task: Task::Erase(Erase { ids: erasure.ids.clone(), steps, stores }),
         turn: Default::default(),
     };
-    // Mark all backups and kept databases for deletion. From here on nothing can be restored, and if the operation
-    // fails, the regular expiry still deletes those backups and databases.
+    // Mark all of the tenant's backups and kept databases for deletion. From here on, none of them can be restored.
+    // Even if the operation fails, the regular expiry deletes them.
     for id in &erasure.ids {
         backup::edit(state, id, |catalog| {
             catalog.former.clear();
@@ -284,7 +287,8 @@ fn ids_in(catalog: &Catalog) -> impl Iterator<Item = &TenantId> {
     owners.chain(catalog.former.iter().map(|stay| &stay.database))
 }
 
-/// The tenant that was undeleted from one of these ids, and so took over the backups stored under that id.
+/// Finds the tenant that was created by undeleting one of these ids. An undeleted tenant gets a new id, and takes over
+/// the backups that are stored under its old id.
 pub(super) fn successor<'a>(state: &'a State, ids: &BTreeSet<TenantId>) -> Option<&'a TenantId> {
     let mut others = state.backups.iter().filter(|(id, _)| !ids.contains(*id));
     let found = others.find(|(_, catalog)| ids_in(catalog).any(|id| ids.contains(id)));
@@ -312,8 +316,9 @@ fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
     Refusal::WrongState { tenant: confirmation(state, tenant), state: "deleted".to_owned(), next }
 }
 
-/// One step for each unfenced group that has held the tenant, and for each group that must erase a store. Steps that
-/// erase stores come first, so that a group that is down does not delay deleting the tenant's backup key.
+/// Plans one step for each unfenced group that has held the tenant, and for each group that must erase a store. The
+/// stores hold the tenant's backup key, so the steps that erase stores come first. Then an outage of one of the other
+/// groups does not delay the deletion of that key.
 fn assign_steps(
     state: &State,
     tenant: &TenantId,

@@ -28,12 +28,13 @@ pub struct Entry {
     pub detail: String,
 }
 
-/// What has become of something that held the tenant's data or key.
+/// The status of one place that held the tenant's data or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was deleted, at this time if that is known.
+    /// The data was deleted. The value is the time of the deletion, if that time is known.
     Gone(Option<Stamp>),
-    /// It still exists, and is expected to be deleted at this time. `None`: only an operator can delete it.
+    /// The data still exists. The value is the expected time of its deletion, or `None` if only an operator can delete
+    /// the data.
     Remains(Option<Stamp>),
     NotChecked,
 }
@@ -139,7 +140,8 @@ fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
     })
 }
 
-/// Names the operation only after it has ended. A dry run's operation is open, and is never stored.
+/// The message for data that is not erased yet. It includes the operation's id only after the operation has ended. An
+/// open operation may belong to a dry run, and such an operation is never stored.
 fn unfinished(state: &State, erasure: &Erasure) -> String {
     match state.open.contains(&erasure.operation) {
         true => "not erased yet".to_owned(),
@@ -173,7 +175,8 @@ pub fn remaining<'a>(state: &State, erasure: &Erasure, family: &'a Family) -> Ve
     let holds_data = |one: &&Relative| {
         let id = &one.id;
         let is_unfinished = state.erasures.get(id).is_some_and(|own| !own.is_complete());
-        // If this id was undeleted, its backups belong to the successor, and erasing the successor deletes them.
+        // If this relative was undeleted under a new id, its backups belong to the new id. They are deleted when the
+        // new id is erased.
         let has_backups = || {
             state.backups.contains_key(id) && erase::successor(state, &BTreeSet::from([id.clone()])).is_none()
         };
@@ -289,8 +292,8 @@ fn listed(names: &[&str]) -> String {
     }
 }
 
-/// The entries for WAL archives. An archive holds all tenants of its group, encrypted with one passphrase. One tenant
-/// cannot be erased from it, so the tenant's rows remain until they expire.
+/// The entries for WAL archives. An archive holds the data of all tenants of its group, encrypted with one passphrase.
+/// A single tenant cannot be erased from the archive, so the tenant's rows remain until they expire.
 fn wal_archives(state: &State, erasure: &Erasure) -> Vec<Entry> {
     let mut entries = Vec::new();
     let named = state.wal_archives.keys().filter(|_| erasure.groups.is_empty());
@@ -353,8 +356,8 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
     entry("registry backups", fate, format!("{what}; {why}; {others}"))
 }
 
-/// The entries for saved copies of the tenant's keys. Such a copy can still be decrypted with the cluster keys that
-/// were in use when it was saved.
+/// The entries for saved copies of the tenant's keys. Such a copy can still be decrypted with the cluster's keys from
+/// the time when the copy was saved.
 fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     let in_use = erase::root_keys(state);
     let left: Vec<&str> = erasure.root_keys.intersection(&in_use).map(String::as_str).collect();
@@ -370,7 +373,8 @@ fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
                    `reeve key recovery --replace --drop-old-keys`";
         (Fate::Remains(None), why.to_owned())
     } else {
-        // The registry cannot check the recovery key file. It knows only the public half of that file's newest key.
+        // The registry cannot check whether the recovery key file still holds older keys. It knows only the public
+        // half of the newest key in that file.
         let why = "the key ring and the provider no longer decrypt them; the recovery key's file does if it holds \
                    older keys, which `reeve key check FILE` shows and `--drop-old-keys` leaves out";
         (Fate::NotChecked, why.to_owned())

@@ -9,7 +9,7 @@ use crate::ids::TenantId;
 /// What one round of checks covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCoverage {
-    /// The report omits some findings, and does not show which rules and tenants they concern.
+    /// The agent's report omits some findings, and does not show which rules and tenants the omitted findings concern.
     pub truncated: bool,
     /// Tenants that an operation's step was changing during the round. The round may have seen a partial change.
     pub half_done: BTreeSet<TenantId>,
@@ -21,7 +21,8 @@ pub struct CheckCoverage {
 
 impl CheckCoverage {
     /// Whether to close an open finding that this round no longer reports.
-    /// `is_here` is false if the finding's tenant has left the group, which closes the finding.
+    /// `is_here` is false if the finding's tenant has left the group. The finding can then be closed even though the
+    /// round did not check that tenant.
     pub fn closes(&self, rule: Rule, tenant: Option<&TenantId>, subject: &str, is_here: bool) -> bool {
         if self.truncated {
             return false;

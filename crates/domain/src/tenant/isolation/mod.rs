@@ -1,7 +1,7 @@
 //! Findings of the isolation checks that agents run on their instances.
 //!
-//! A finding is one violation on one instance. It opens and closes, and has the same id each time the violation
-//! returns.
+//! A finding is one violation on one instance. The finding is opened when the violation appears, and closed when the
+//! violation is gone. If the violation returns, the finding is reopened under the same id.
 //!
 //! ```text
 //! agent: a round of checks ─► current findings ─► delta (against State) ─► ReportFindings ─► State
@@ -37,7 +37,7 @@ pub struct Finding {
     /// The instance's agent.
     pub agent: Name,
     pub group: Name,
-    /// The tenant whose isolation it breaks. `None` if it concerns the whole instance.
+    /// The tenant whose isolation is violated. `None` if the finding concerns the whole instance.
     pub tenant: Option<TenantId>,
     /// The object that violates the rule, named in a way that stays the same from round to round.
     pub subject: String,
@@ -45,7 +45,7 @@ pub struct Finding {
     pub detail: String,
     pub opened: Stamp,
     pub closed: Option<Stamp>,
-    /// How often it was opened.
+    /// How many times the finding has been opened.
     pub times: u32,
     pub modified: Revision,
 }
@@ -91,26 +91,26 @@ impl ObservedFinding {
         }
     }
 
-    /// Whether this is the placeholder for that rule and tenant. If so, a finding that is missing from the report may
-    /// still exist.
+    /// Whether this is the placeholder (see [`ObservedFinding::more`]) for the given rule and tenant. If so, a finding
+    /// with that rule and tenant may still exist even though the report does not list it.
     pub fn hides(&self, rule: Rule, tenant: Option<&TenantId>) -> bool {
         self.rule == rule && self.tenant.as_ref() == tenant && self.subject.starts_with(MORE_FINDINGS)
     }
 
-    /// Whether the finding prevents admitting a tenant of this instance. It does if it concerns that tenant, or if it
-    /// is critical and concerns the whole instance.
+    /// Whether the finding prevents a tenant on this instance from becoming active. That is true of any finding about
+    /// that tenant, and of a critical finding about the whole instance.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         bars(self.rule, self.tenant.as_ref(), tenant)
     }
 }
 
 impl Finding {
-    /// Whether it has not been closed.
+    /// Whether the finding is still open.
     pub fn is_open(&self) -> bool {
         self.closed.is_none()
     }
 
-    /// Whether the finding is open and prevents admitting a tenant of this instance.
+    /// Whether the finding is open and prevents a tenant on this instance from becoming active.
     pub fn bars(&self, tenant: &TenantId) -> bool {
         self.is_open() && bars(self.rule, self.tenant.as_ref(), tenant)
     }
@@ -123,7 +123,7 @@ fn bars(rule: Rule, of: Option<&TenantId>, tenant: &TenantId) -> bool {
     }
 }
 
-/// The first open finding that prevents admitting a tenant on its current group.
+/// The first open finding that prevents a tenant from becoming active on its current group.
 pub fn bar<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a Finding> {
     let placed = &state.tenants.get(tenant)?.placement.group;
     let here = state.findings.values().filter(|finding| &finding.group == placed);

@@ -6,11 +6,11 @@ use super::Rule;
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The capability of a server whose `pg_stat_ssl` shows whether each client uses TLS. A server behind a proxy that
-/// terminates TLS lacks it.
+/// A server has this capability if its `pg_stat_ssl` shows whether each client uses TLS. The server lacks the
+/// capability if a proxy in front of it terminates TLS.
 pub const SEES_TLS: &str = "sees_tls";
 
-/// What the check of a rule needs beyond the catalogs that every account can read.
+/// The extra access that is needed to check a rule, in addition to the catalogs that every account can read.
 enum Need {
     /// The server's files and settings, which an agent can read only in a Reeve-managed group.
     Host,

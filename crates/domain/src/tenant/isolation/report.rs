@@ -15,7 +15,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation::move_tenant;
 use crate::values::Name;
 
-/// An agent's report of new findings and of findings that are gone. Applying the report twice changes nothing more.
+/// An agent's report of new findings and of findings that are gone. Applying the report a second time has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportFindings {
@@ -170,8 +170,9 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
         })
 }
 
-/// Whether a finding names a replaced database that the registry still keeps on the agent's group. The database that a
-/// move left behind stays even after its tenant is deleted, and the agent cannot tell it from an orphan.
+/// Whether a finding names a replaced database that the registry still keeps on the agent's group. A move leaves such
+/// a database on the old group, and the database stays there even after its tenant is deleted. The agent cannot
+/// distinguish that database from an orphan.
 fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let name = found.subject.strip_prefix(ORPHANED_DATABASE);
     let catalog = found.tenant.as_ref().and_then(|id| state.backups.get(id));

@@ -34,7 +34,7 @@ pub enum Rule {
     /// An object offers a way to reach another tenant. The object may be inside one database, or shared by all
     /// databases.
     Object,
-    /// A probe succeeded where it must be refused.
+    /// A probe succeeded, although PostgreSQL should have refused it.
     Leak,
     /// Probes have repeatedly been inconclusive: they neither succeeded nor were refused.
     Unproved,
@@ -49,7 +49,7 @@ pub enum Rule {
 pub enum Severity {
     /// A role can read or write another tenant's data.
     Critical,
-    /// One of two layers of isolation is weaker than it should be.
+    /// Isolation has two layers of protection, and one of them is weaker than it should be.
     Warning,
 }
 
@@ -85,7 +85,7 @@ impl Rule {
         Rule::Unproved,
     ];
 
-    /// Its stable code in findings, metrics and runbooks: "F1" to "F15" for checks, "P1" and "P2" for probes.
+    /// The rule's stable code in findings, metrics and runbooks: "F1" to "F15" for checks, "P1" and "P2" for probes.
     pub fn code(self) -> &'static str {
         match self {
             Rule::Grant => "F1",
@@ -108,7 +108,7 @@ impl Rule {
         }
     }
 
-    /// What a finding of this rule means, as the end of a sentence.
+    /// What a finding of this rule means. The text is a clause that callers put at the end of a sentence.
     pub fn cause(self) -> &'static str {
         match self {
             Rule::Grant => "a database or a catalog has a wrong privilege or owner",
@@ -160,7 +160,7 @@ impl Rule {
     }
 
     /// Whether this rule applies only to external servers. Findings of such a rule are warnings that name no tenant,
-    /// so they do not prevent admitting any tenant.
+    /// so they never prevent a tenant from becoming active.
     pub fn is_of_external_servers(self) -> bool {
         matches!(self, Rule::ForeignDatabase | Rule::OpenServer)
     }

@@ -1,4 +1,4 @@
-//! Turns the members' integrity reports into the result of a tenant's check.
+//! Combines the integrity reports of a group's members into the result of one tenant's integrity check.
 
 use super::{Outcome, TenantResult};
 use crate::group::Member;
@@ -31,7 +31,7 @@ enum Answer {
 }
 
 /// The verdict on the check requested at `requested`.
-/// `is_unanswered` tests whether a member's report predates the request.
+/// `is_unanswered` returns true for a member whose last report is older than the request.
 pub fn verdict(
     state: &State,
     tenant: &Tenant,

@@ -122,7 +122,7 @@ impl Manage {
     }
 }
 
-/// Refuses a tenant that cannot have this kind of maintenance.
+/// Refuses if this kind of maintenance cannot run on the tenant.
 fn check_possible(state: &State, kind: Kind, tenant: &TenantId) -> Result<(), Refusal> {
     check_in_use(state, tenant)?;
     let group = state.group(&state.tenant(tenant)?.placement.group)?;

@@ -26,8 +26,8 @@ use crate::schema::migration::migrate::LockLimits;
 
 /// The most tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
-/// The most tenants that are maintained at once on one group. Maintenance and backups share one limit per server, so
-/// this leaves one slot free for a backup.
+/// The most tenants that are maintained at once on one group. Maintenance and backups share a concurrency limit on
+/// each server. This value is one below that limit, so that a backup can still run.
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
 /// The text that must be typed to confirm a job that blocks the application.
 pub const CONFIRMATION: &str = "full";
@@ -74,11 +74,11 @@ pub struct Run {
     /// The tenants being maintained, each with its operation. A check has no operation.
     pub running: OrdMap<TenantId, Option<OperationId>>,
     pub results: OrdMap<TenantId, TenantResult>,
-    /// How many of its tenants have been deleted since it started.
+    /// How many of the run's tenants have been deleted since the run started.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: u32,
-    /// Warnings about leftovers, such as invalid indexes, that a preempted operation left in a tenant's database. Each
-    /// warning becomes part of the tenant's result, unless a later operation removes the leftovers.
+    /// Warnings about objects, such as invalid indexes, that a preempted operation left in a tenant's database. Each
+    /// warning becomes part of the tenant's result, unless a later operation removes those objects.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub warnings: OrdMap<TenantId, String>,
     /// The run was cancelled, and has not been retried since.
@@ -145,7 +145,7 @@ impl TenantResult {
 }
 
 impl Run {
-    /// All of its tenants.
+    /// All of the run's tenants.
     pub fn tenants(&self) -> impl Iterator<Item = &TenantId> {
         let begun = self.running.keys().chain(self.results.keys());
         self.waiting.iter().chain(begun)
@@ -157,7 +157,7 @@ impl Run {
             || self.results.contains_key(tenant)
     }
 
-    /// Its tenant, if it has exactly one.
+    /// The run's tenant, if the run has exactly one.
     pub fn only_tenant(&self) -> Option<&TenantId> {
         let mut tenants = self.tenants();
         tenants.next().filter(|_| tenants.next().is_none())
@@ -184,7 +184,7 @@ impl Run {
         self.results.insert(tenant.clone(), result);
     }
 
-    /// Marks the run as cancelled, and records that result for each waiting tenant and each running integrity check.
+    /// Marks the run as cancelled. Each waiting tenant and each running integrity check gets the result `Cancelled`.
     fn stop(&mut self) {
         self.is_cancelled = true;
         let checks = self.running.iter().filter(|(_, operation)| operation.is_none());
@@ -222,8 +222,8 @@ fn edit(state: &mut State, at: Stamp, id: &MaintenanceId, change: impl FnOnce(&m
     }
 }
 
-/// Removes a deleted tenant from all runs, so that State does not keep the table names in the tenant's results. Each
-/// run keeps only a count of its deleted tenants.
+/// Removes a deleted tenant from all runs. The tenant's results may contain its table names, which should not stay in
+/// State. Each run keeps only a count of its deleted tenants.
 pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
     let runs = state.maintenance.values().filter(|run| run.has(tenant));
     for id in runs.map(|run| run.id.clone()).collect::<Vec<_>>() {
@@ -237,7 +237,8 @@ pub(crate) fn remove_tenant(state: &mut State, at: Stamp, tenant: &TenantId) {
     }
 }
 
-/// Cancels the runs of a restored registry. They may have finished, or been cancelled, after its backup was taken.
+/// Cancels all open runs after the registry is restored from a backup. Those runs may have finished, or been
+/// cancelled, after the backup was taken.
 pub(crate) fn cancel_restored(state: &mut State, at: Stamp) {
     for id in open(state).map(|run| run.id.clone()).collect::<Vec<_>>() {
         edit(state, at, &id, Run::stop);

@@ -8,8 +8,8 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The tenants whose maintenance can begin now, older runs first. A run's limit per group also counts the tenants that
-/// other runs are maintaining on the same group.
+/// The tenants whose maintenance can begin now. Tenants of older runs come first. Each run limits how many tenants are
+/// maintained at once on a group. Tenants that other runs are maintaining on that group count towards the limit.
 pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     let mut runs: Vec<&Run> = open(state).collect();
     runs.sort_by_key(|run| run.started);

@@ -88,8 +88,8 @@ impl Workflow for Maintain {
             let proof = operation.steps.iter().flat_map(|step| &step.proof);
             let mut proof: Vec<&str> = proof.map(String::as_str).collect();
             if self.invalid_before.is_some() {
-                // Drop any warning about invalid indexes that an earlier attempt left. The current attempt has either
-                // removed those indexes, or reports them itself.
+                // An earlier attempt may have warned about invalid indexes. Drop that warning, because the current
+                // attempt has either removed those indexes or reported them again.
                 run.warnings.remove(tenant);
             }
             if operation.status != Status::Done {

@@ -8,7 +8,8 @@ pub const AUDITED_MS: u64 = 1_200_000;
 /// Limits the cost of a round. The work of one round grows with the number of tenants, up to this many tenants. Beyond
 /// that, each round stays the same size, and covering all tenants takes more rounds.
 const RENEWED_MAX: usize = 1_000;
-/// How late a cycle through all tenants may finish. It equals the longest interval between two rounds.
+/// A safety margin: a cycle through all tenants is planned to finish this long before the results expire. The margin
+/// equals the longest interval between two rounds.
 const LATE_MS: u64 = 60_000;
 
 /// How many tenants each round must cover, so that every result is renewed before it expires.

@@ -29,7 +29,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// The cause as messages name it.
+    /// The name of the cause in messages.
     pub fn as_str(self) -> &'static str {
         match self {
             Cause::TurnedAway => "login refused",
@@ -37,7 +37,7 @@ impl Cause {
         }
     }
 
-    /// The cause as audit records name it. Records are hashed into State, so these words must not change.
+    /// The name of the cause in audit records. Records are hashed into State, so these strings must not change.
     fn audit_label(self) -> &'static str {
         match self {
             Cause::Unreachable => "unreachable",
@@ -126,7 +126,7 @@ impl ReportReadiness {
 /// nothing has changed.
 ///
 /// `held` is the latest epoch that the agent has seen. It is normal for `held` to be below the group's epoch, because
-/// the agent learns of a new epoch only with its next order.
+/// the agent learns of a new epoch only when the registry next orders it to run a step.
 pub fn delta(
     state: &State,
     agent: &Name,
@@ -141,7 +141,8 @@ pub fn delta(
         if !is_here || tenant.status != Status::Active {
             return None;
         }
-        // Skip a tenant whose online move is switching: the move has closed its database here on purpose.
+        // Skip a tenant that an online move is switching to another group. The move has deliberately closed the
+        // tenant's database on this group.
         if crate::relocation::online::switch::is_held(state, &id) {
             return None;
         }

@@ -1,11 +1,12 @@
-//! Measures the cost of a connection checkout from a fleet's pool and from a plain sqlx pool, on PostgreSQL over TLS.
+//! Compares the cost of acquiring a connection from a `Fleet`'s pool and from a plain sqlx pool. Both pools connect to
+//! PostgreSQL over TLS.
 //!
 //! ```text
 //! cargo bench -p reeve-client --bench checkout
 //! ```
-//! Each call acquires and releases a connection, with or without a statement in between. A fleet's pool resets each
-//! released session in the background, in one round trip. The third variant, `sqlx, reset`, adds the same reset to a
-//! plain pool, which shows what the reset alone costs. The three variants otherwise have the same settings.
+//! Each call acquires and releases a connection, with or without a statement in between. A `Fleet`'s pool resets each
+//! released session in the background, in one round trip. A third variant, `sqlx, reset`, adds the same reset to a
+//! plain pool, to show what the reset alone costs. The three variants otherwise have the same settings.
 //!
 //! The machine's speed varies during a run, so the variants are interleaved. Compare their ratios, not their absolute
 //! times.

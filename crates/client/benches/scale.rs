@@ -4,9 +4,9 @@
 //! cargo bench -p reeve-client --bench scale                      # 10 000 tenants, 300 databases, 500 connections
 //! cargo bench -p reeve-client --bench scale -- --databases 1000  # 7.6 MB of disk each
 //! ```
-//! Every tenant has its own role and its own pool, and each call checks its session's database and role. Unlike in
-//! production, several tenants share a database, so the benchmark does not measure how PostgreSQL copes with one
-//! database per tenant.
+//! Every tenant has its own role and its own pool. Each call verifies that it is connected to the right database as
+//! the right role. Unlike in production, several tenants share a database, so the benchmark does not measure how
+//! PostgreSQL copes with one database per tenant.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark should panic on any error")]
 

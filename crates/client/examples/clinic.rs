@@ -77,7 +77,7 @@ fn identity() -> Result<IdentityFiles, Anything> {
 fn select() -> Result<Select, Anything> {
     let (name, jwks) = match (setting("CLINIC_ISSUER"), setting("CLINIC_JWKS")) {
         (Err(_), Err(_)) => return Ok(Select::domain()),
-        // Setting only one of the two is an error; otherwise tokens would be silently ignored.
+        // Fail if only one of the two variables is set, instead of silently ignoring tokens.
         (name, jwks) => (name?, jwks?),
     };
     let issuer =
@@ -95,7 +95,7 @@ struct Visit {
 }
 
 async fn visits(db: TenantDb) -> Result<Response, Failed> {
-    // Read from the primary: a standby may not have a visit that the user has just added.
+    // Read from the primary, because a visit that the user has just added may not have reached a standby yet.
     let primary = db.write().await?;
     let found: Vec<(String, String)> = sqlx::query_as(
         "SELECT mrn, reason FROM encounter JOIN patient ON patient.id = patient_id ORDER BY encounter.id DESC LIMIT 100",

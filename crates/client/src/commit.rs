@@ -16,11 +16,12 @@ use tracing::{
 
 /// This SQL runs just before COMMIT, for two reasons.
 ///
-/// First, it returns an error if the transaction has already failed. COMMIT would roll back and report success.
+/// First, it returns an error if the transaction has already failed. COMMIT alone would roll such a transaction back
+/// without reporting an error.
 ///
 /// Second, it runs the deferred triggers early, so that they cannot raise warnings during COMMIT. Any warning during
-/// COMMIT then comes from PostgreSQL itself. That saves [`commit`] from matching the warning's text, which the server
-/// may have translated.
+/// COMMIT then comes from PostgreSQL itself. So [`commit`] can treat every warning as a cancelled wait for the
+/// standbys. It does not have to match the warning's text, which the server may have translated.
 const PREPARE: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL client_min_messages = warning";
 
 /// Why [`commit`] did not succeed.
@@ -90,9 +91,9 @@ tokio::task_local! {
     static WARNED: Cell<bool>;
 }
 
-/// The second dispatcher is never used, but it must exist. With only one subscriber, `tracing` assumes that this
-/// subscriber is the global one. If sqlx then logged its first warning outside a commit, `tracing` would find no
-/// interested subscriber, and would disable that callsite permanently.
+/// The second dispatcher is never used, but it must exist. If only one dispatcher exists, `tracing` assumes that it is
+/// the global dispatcher. If sqlx then logged its first warning outside a commit, `tracing` would find no interested
+/// subscriber and would permanently disable that log statement. [`commit`] would then miss all later warnings.
 static DISPATCH: LazyLock<[Dispatch; 2]> = LazyLock::new(|| [WarningDetector; 2].map(Dispatch::new));
 
 /// Sets [`WARNED`] when PostgreSQL sends a warning.

@@ -1,4 +1,4 @@
-//! Converts schema channels and pushes between the wire and the domain.
+//! Converts schema channels and push requests between their protobuf types and their domain types.
 
 use reeve_domain::State;
 use reeve_domain::schema::migration::versions;
@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The maximum number of agents that a summary lists.
 const AGENTS_MAX: usize = 16;
 
-/// A pushed channel with its list of files.
+/// Converts a pushed channel, including its list of files.
 pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
     let list = |migrations: &[Migration]| migrations.iter().map(migration).collect();
     let former_texts = from.former_checksums.iter().flat_map(|(version, checksums)| {
@@ -57,7 +57,8 @@ pub fn schema_channel(name: &Name, from: &Channel) -> v1::SchemaChannel {
     }
 }
 
-/// Summarizes a channel, without its list of files. The channel may be pushed, or exist only as a folder on agents.
+/// Summarizes a channel, without its list of files. This works for a channel that was pushed to the registry, and for
+/// a channel that exists only as a folder on agents.
 pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::SchemaSummary {
     let members = state.groups.values().flat_map(|group| &group.members);
     let folders: Vec<(&Name, u32)> = members

@@ -1,4 +1,4 @@
-//! Converts the facts about the software on a member: collation libraries, extensions and pgBackRest.
+//! Converts an agent's report about the software on its server: collation libraries, extensions and pgBackRest.
 
 use reeve_domain::group::updates::software::Software;
 

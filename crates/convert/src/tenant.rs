@@ -110,7 +110,7 @@ pub fn class_from_wire(wire: i32) -> Result<Class, BadField> {
     }
 }
 
-/// Reads a state to filter by. `None` if it is unset or `Deleted`.
+/// Reads the tenant state that a request filters by. Returns `None` if the state is unset or `Deleted`.
 pub fn status_from_wire(wire: v1::tenant::State) -> Option<Status> {
     match wire {
         v1::tenant::State::Provisioning => Some(Status::Provisioning),

@@ -1,4 +1,4 @@
-//! Converts disks, load, quotas, and changes of a tenant's limits.
+//! Converts disk usage, database load, quotas, and requests that change a tenant's limits.
 
 use std::time::Duration;
 
@@ -15,12 +15,14 @@ use reeve_proto::v1;
 
 /// The paths of `UpdateTenantRequest.update_mask` that `limits_from_wire` reads.
 pub const LIMIT_PATHS: [&str; 4] = ["region_policy", "class", "limits", "quota"];
-/// Enough for PostgreSQL's data disk and WAL disk, plus one disk for each store that a cluster can have.
+/// The maximum number of disks in a report: PostgreSQL's data disk, its WAL disk, and one disk for each backup store
+/// that a cluster can have.
 const DISKS_MAX: usize = 2 + reeve_domain::backup::store::STORES_MAX;
 
 /// Reads the limits that are listed in `mask`, and adds them to `update`.
 ///
-/// Setting a quota also needs the database's current size. This function leaves that size unset.
+/// A new quota is checked against the database's current size. This function leaves that size unset, for the caller to
+/// fill in.
 pub fn limits_from_wire(update: Update, from: &v1::Tenant, mask: &[String]) -> Result<Set, BadField> {
     let names = |path: &str| mask.iter().any(|named| named == path);
     let within = |bad: BadField| BadField::new(format!("tenant.{}", bad.field), bad.why);

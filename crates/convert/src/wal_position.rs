@@ -1,4 +1,6 @@
-//! Converts the messages with which a primary finds out that it went back in time.
+//! Converts the `SyncWalPosition` messages. An agent uses them to detect that its primary went back in time, for
+//! example because the machine was reverted to a snapshot. A `Finding` is the proof: the primary's position, and a
+//! later position that the primary had already reached.
 
 use reeve_domain::State;
 use reeve_domain::group::Group;
@@ -9,7 +11,8 @@ use reeve_proto::v1::sync_wal_position_response::{Choice as WireChoice, FromHere
 
 use crate::wal_archive::archive_ref;
 
-/// Converts a report. A report with a finding carries the finding's position.
+/// Converts a report. If the report has a finding, the request contains the finding's position instead of the report's
+/// position.
 pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
     v1::SyncWalPositionRequest {
         position: Some(position(report.finding.map_or(report.position, |finding| finding.position))),
@@ -19,7 +22,7 @@ pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
     }
 }
 
-/// Reads a report. A finding whose positions show no step back is ignored.
+/// Reads a report. Keeps its finding only if `behind` is a later position of the same server than `position`.
 pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
     let position = wire.position.map(position_from_wire).unwrap_or_default();
     let source = if wire.behind_archive { Source::Archive } else { Source::Registry };
@@ -27,7 +30,7 @@ pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
     Report { position, finding: seen.map(|seen| Finding { position, seen, source }), persist: wire.persist }
 }
 
-/// The response to a report of the group's primary.
+/// The response to a report from the group's primary.
 pub fn response(state: &State, group: &Group, seen: Option<WalPosition>) -> v1::SyncWalPositionResponse {
     let resumed = reverted::resumed(state, &group.name).filter(|resumed| resumed.member == group.primary);
     v1::SyncWalPositionResponse {

@@ -8,7 +8,7 @@ use crate::squash::{Baseline, flyway_baseline};
 use crate::version_number::Version;
 use crate::{Layout, Migration, flyway, history, namesakes};
 
-/// The name of Reeve's own table, without its schema.
+/// The name, without the schema, of the table in which Reeve itself records migrations.
 pub const LEDGER_TABLE: &str = "schema_migrations";
 /// The schema and name of Hasura's history table. A database has this table only if it also holds Hasura's metadata.
 pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
@@ -19,7 +19,8 @@ const KEY_CHARS_MAX: usize = 60;
 /// Why a history does not fit the channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// A squash reused an earlier file's name, so a row may refer to the earlier file or to the squashed baseline.
+    /// Several files were squashed into a baseline, and the baseline reuses the name of one of those files. A history
+    /// row with that name could refer to the file or to the baseline.
     Ambiguous(String),
     Other(String),
 }
@@ -87,7 +88,7 @@ pub fn query(layout: Layout, table: &str) -> Option<String> {
             "WHERE version_id <> 0 ORDER BY version_id, id",
         ),
         // Atlas never runs a file that is older than the table's first row, so that row counts as a baseline. The
-        // flag with the value 4 in `type` marks a failure as resolved.
+        // column `type` is a bit mask, in which the value 4 marks a failure as resolved.
         Layout::Atlas => (
             "version",
             "CASE WHEN applied < total AND type & 4 = 0 THEN 'failed' \
@@ -134,8 +135,8 @@ pub fn versions(
     if layout == Layout::Drizzle {
         let files = versions.iter().chain(baseline.map(|baseline| &baseline.migration));
         let mut applied = read(layout, &by_drizzle_names(rows, files), versions, baseline)?;
-        // Drizzle skips files older than a recorded one. Teams therefore mark an existing schema as applied by
-        // inserting a single row for its last file.
+        // Drizzle skips every file that is older than a recorded file. So to mark an existing schema as applied,
+        // teams insert a single row, for the schema's last file. Count all files before that row as applied too.
         applied.extend(1..applied.first().copied().unwrap_or(0));
         return Ok(applied);
     }
@@ -153,7 +154,8 @@ fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>
     let rows: Vec<&Row> = rows.iter().filter(|row| seen.insert((&row.key, &row.checksum))).collect();
     let mut names: Vec<Option<&String>> = vec![None; rows.len()];
     let mut taken = BTreeSet::new();
-    // The third pass lets a file match a second row. Drizzle runs a file again if the file is given a later time.
+    // In the third pass, a file may match a second row, because Drizzle runs and records a file again if the file is
+    // given a later time.
     for (by_time, by_hash, again) in
         [(true, true, false), (false, true, false), (false, true, true), (true, false, false)]
     {
@@ -201,7 +203,7 @@ fn read(
     let floor = first.and_then(|first| flyway_baseline(&first.name));
     let floor = floor.map(|name| name.order());
     // Flyway never runs a baseline file in a database that already has history rows. So if the channel begins with a
-    // baseline, such a database must already have reached the baseline's version.
+    // baseline, accept such a database only if it has already reached the baseline's version.
     let has_reached = |row: &&Row| row.state != "undone" && Some(number(&row.key)) >= floor;
     if floor.is_some() && !rows.is_empty() {
         if !rows.iter().any(has_reached) {
@@ -216,8 +218,8 @@ fn read(
     Ok(applied)
 }
 
-/// Whether Flyway has already run the current text of a repeatable file. A run before an undo script does not count,
-/// because the undo script may have dropped the file's objects.
+/// Whether Flyway has already run the current text of a repeatable file. The run does not count if an undo script ran
+/// after it, because the undo script may have dropped the file's objects.
 pub fn has_repeatable(rows: &[Row], repeatable: &Migration) -> bool {
     let Some(name) = flyway::Name::parse(&repeatable.name) else {
         return false;
@@ -263,7 +265,8 @@ impl Reader<'_> {
     }
 
     /// Fails if a row has the same number as one of the channel's versions, but a different name. This happens when
-    /// two branches use the same number. The channel's file would count as applied, and so would never run.
+    /// two Git branches use the same number. Without this check, the channel's file would count as applied and would
+    /// never run.
     fn check_names(
         &self,
         rows: &[&Row],
@@ -341,8 +344,8 @@ impl Reader<'_> {
         };
         let mut known = self.keys.iter().chain(self.baseline.iter().map(|(key, _)| key));
         let is_known = match self.layout {
-            // The row may refer to an old checkpoint, which the channel no longer lists because a later checkpoint
-            // replaced it. So accept any key in the channel's range.
+            // The row may refer to an old checkpoint that a later checkpoint has replaced. The channel does not list
+            // such a checkpoint, so accept any key between the channel's first and last keys.
             Layout::Atlas => known.any(|key| key >= mark) && self.keys.first() <= Some(mark),
             Layout::Flyway => known.any(|key| number(key) >= number(mark)),
             _ => known.any(|key| key == mark),
@@ -363,7 +366,7 @@ impl Reader<'_> {
                 )));
             }
             // If the baseline's own file ran, count only the versions that were squashed into it. A lower version that
-            // was merged after the squash is not in that file.
+            // was added to the folder after the squash is not part of the baseline's file.
             let ran_file = |row: &&Row| {
                 row.key == *key
                     && namesakes::flyway_script(row)
@@ -381,8 +384,8 @@ impl Reader<'_> {
         Ok(applied)
     }
 
-    /// Fails if the database has a migration that the channel lacks. Otherwise the migration could run a second time:
-    /// it might be pushed later, or the channel might already have it under another name.
+    /// Fails if the database has a migration that the channel lacks. Without this check, the migration could run a
+    /// second time, either because it is pushed later or because the channel already has it under another name.
     fn check_unknown(&self, rows: &[&Row], floor: Option<&Version>) -> Result<(), Mismatch> {
         let numbers = self.numbers();
         let is_baseline = |row: &Row| self.baseline.as_ref().is_some_and(|(key, _)| row.key == *key);

@@ -22,8 +22,8 @@ pub(crate) fn directive<'a>(file: &'a File, name: &str) -> Option<&'a str> {
     })
 }
 
-/// Whether the file is a checkpoint. Atlas applies a directive to the file only if an empty line follows the leading
-/// comments.
+/// Whether the file has the `checkpoint` directive. Atlas applies a directive to the whole file only if an empty line
+/// follows the leading comments, so this function checks for that line too.
 pub(crate) fn is_checkpoint(file: &File) -> bool {
     let next = file.text().unwrap_or_default().lines().find(|line| !line.starts_with("--"));
     directive(file, "checkpoint").is_some() && next.is_none_or(|line| line.trim().is_empty())

@@ -1,5 +1,5 @@
-//! Flyway's SQL callbacks, such as `afterMigrate.sql`. They are stored with the repeatable files, and recognised by
-//! name.
+//! Flyway's SQL callbacks, such as `afterMigrate.sql`. Reeve stores callbacks in the list of repeatable files, and
+//! recognises them by their names.
 
 use crate::{Layout, Migration, Statement};
 
@@ -60,8 +60,8 @@ pub fn arrange(
     let (start, before, after) = (take(Phase::Start), take(Phase::BeforeEach), take(Phase::AfterEach));
     let files = repeatables.iter_mut().filter(|one| phase(&one.name).is_none());
     for file in versions.iter_mut().chain(files) {
-        // In Flyway, the settings made by the start callbacks last for the whole run. Reeve resets the session after
-        // each file, so repeat those settings in each file.
+        // In Flyway, a session setting from a `Start` callback stays in effect for the entire run. Reeve resets the
+        // session after each file, so repeat those settings in each file.
         let settings = statements(&start, &file.history).filter(Statement::is_setting);
         let before: Vec<Statement> = settings.chain(statements(&before, &file.history)).collect();
         let own = std::mem::take(&mut file.up.statements);

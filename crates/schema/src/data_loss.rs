@@ -3,7 +3,8 @@
 use crate::Script;
 use crate::lexer::{Class, Lexer, Token};
 
-/// How many levels of nested string literals are read as SQL. An example of nesting is an `EXECUTE` inside a `DO`.
+/// String literals can contain SQL, and they can be nested, as with an `EXECUTE` inside a `DO`. This is the maximum
+/// depth to which they are searched.
 const DEPTH_MAX: usize = 4;
 /// If one of these words follows `ALTER TABLE ... DROP`, no data is lost.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];

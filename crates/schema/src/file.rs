@@ -17,7 +17,7 @@ pub struct File {
 }
 
 impl File {
-    /// Hex SHA-256 of the content without a byte order mark and with CRLF read as LF.
+    /// The SHA-256 of the content, in hex. A byte order mark is skipped, and CRLF is read as LF.
     pub fn checksum(&self) -> String {
         let body = without_bom(&self.bytes);
         let mut hash = Sha256::new();
@@ -39,8 +39,9 @@ impl File {
         if is(b"", &self.bytes) {
             return true;
         }
-        // Release 0.1 read a Drizzle folder as numbered files, and appended no notes (see `notes`). So for a Drizzle
-        // file, also try the content without its notes.
+        // Reeve appends comment lines to a Drizzle file (see `notes`). A checksum from release 0.1 does not cover
+        // those lines, because that release read a Drizzle folder as numbered files. So also try the content without
+        // them.
         let without_notes = notes::get(self, notes::WHEN).map(|_| self.as_written());
         [self.bytes.as_slice()].into_iter().chain(without_notes).any(|bytes| {
             [b"\n".as_slice(), b"\r\n"].into_iter().any(|ending| {

@@ -110,7 +110,7 @@ impl Settings {
         }
     }
 
-    /// The attached settings, and the bytes as they were on disk.
+    /// Reverses `attach`. Returns the settings, and the file's bytes without the appended settings.
     pub(crate) fn detach(file: &File) -> (Settings, &[u8]) {
         let mut bytes = file.bytes.as_slice();
         let mut strip = |line| bytes.strip_suffix(line).map(|rest| bytes = rest).is_some();
@@ -120,7 +120,7 @@ impl Settings {
     }
 }
 
-/// CRC-32 of the lines without their endings, as a signed number.
+/// Flyway's checksum of a file: the CRC-32 of its lines without their line endings, as a signed number.
 pub(crate) fn checksum(file: &File) -> i32 {
     let bytes = without_bom(crate::notes::detach(file).1);
     let mut crc = Crc::new();

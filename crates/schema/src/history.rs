@@ -1,4 +1,4 @@
-//! SQL that creates and fills each tool's history table, as the tool itself does.
+//! Builds the SQL that creates and fills a migration tool's history table in the same way as the tool itself.
 //!
 //! A returned string may hold several statements. The statements require `standard_conforming_strings = on`, and work
 //! with any `search_path`.
@@ -13,7 +13,8 @@ use crate::setup::{create_schema, quoted};
 use crate::version_number::{diesel_version, leading_digits, number_and_title};
 use crate::{Kind, Layout, Migration, Setup, atlas, notes};
 
-/// Creates each history's table unless it exists. `None` for a layout without a history table.
+/// Creates any missing history tables: one for the main folder, and one for each additional history (`--history`).
+/// Returns `None` for a layout without a history table.
 pub fn create_table(setup: &Setup) -> Option<String> {
     let tables: Option<Vec<String>> = setup.each_history().map(|(_, own)| create_one_table(&own)).collect();
     Some(tables?.join("; "))
@@ -131,8 +132,9 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
             )
         }
-        // A file that was merged late may have a lower number than the recorded version. Keep the higher version
-        // then, or golang-migrate would run the later files again.
+        // golang-migrate's table holds only one version. A file from a branch that was merged late may have a lower
+        // number than that version. In that case keep the higher version, or golang-migrate would run the later files
+        // again.
         Layout::GolangMigrate => format!(
             "DELETE FROM {table} WHERE version <= {version} OR dirty; \
              INSERT INTO {table} (version, dirty) SELECT {version}, false WHERE NOT EXISTS (SELECT FROM {table})",

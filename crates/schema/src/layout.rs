@@ -22,7 +22,7 @@ pub enum Layout {
     Numbered,
     /// One SQL file, as pg_dump writes it.
     Dump,
-    /// The files that `versions.toml` lists.
+    /// A folder whose files are listed in `versions.toml`.
     Manifest,
 }
 

@@ -1,4 +1,5 @@
-//! Reads migration folders as their tools wrote them, and splits their files into statements as psql does.
+//! Reads migration folders in the layouts of common migration tools. Splits each file into statements the way psql
+//! does.
 //!
 //! [`Folder::read`] finds and checks the files of a folder. [`Migration::parse`] makes the same per-file checks on
 //! files that were stored elsewhere. The CLI and the servers also use [`lexer`], [`redact`] and [`pg_dump`] directly.

@@ -29,7 +29,7 @@ pub struct Migration {
     /// Whether there is a down script, separate or as a section of `file`.
     pub has_down: bool,
     pub up: Script,
-    /// The checksums that a pushed version had before it was repaired.
+    /// If a later push replaced this version's text with a repaired text, these are the checksums of the earlier texts.
     pub former_checksums: Vec<String>,
     /// If the migration belongs to an additional history (`--history SCHEMA=DIR`), this is that history's schema. The
     /// migration's name and paths then begin with `SCHEMA/`.

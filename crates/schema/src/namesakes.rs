@@ -1,4 +1,5 @@
-//! Detects a history row that has the same number as a channel's version but belongs to a different migration.
+//! Detects a row in a tool's history table that has the same number as one of the channel's versions, but records a
+//! different migration.
 
 use sha2::{Digest, Sha384};
 

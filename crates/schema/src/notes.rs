@@ -21,7 +21,7 @@ pub(crate) fn attach(file: &mut File, key: &str, value: &str) {
     file.bytes.extend(format!("{START}{key}={value}\n").bytes());
 }
 
-/// The notes, and the bytes as they were on disk.
+/// Returns the file's notes as keys and values, and the file's original bytes without the appended lines.
 pub(crate) fn detach(file: &File) -> (Vec<(&str, &str)>, &[u8]) {
     let mut bytes = Settings::detach(file).1;
     let mut notes = Vec::new();

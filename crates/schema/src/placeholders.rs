@@ -1,4 +1,5 @@
-//! Flyway's `${name}` placeholders. A file is stored as written, and the values that it uses are attached as notes.
+//! Flyway's `${name}` placeholders. A file is stored with its placeholders unreplaced. Their values are appended to
+//! the file as comment lines (see `notes`).
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

@@ -17,7 +17,7 @@ pub enum Role {
     Reader,
     /// The role that runs the migrations and owns the objects.
     Owner,
-    /// No client gets the privileges that are granted to this role.
+    /// For a role that the tenant does not need. Privileges that are granted to it reach no client.
     None,
 }
 
@@ -54,8 +54,8 @@ pub struct RoleMap {
 }
 
 impl RoleMap {
-    /// Builds a map from pairs of strings: a name and its [`Role`]. If this release does not know the role, the name
-    /// stays unmapped.
+    /// Builds a map from pairs of strings. Each pair has a role name from the channel's files, and the [`Role`] to map
+    /// that name to. If this release does not know the `Role`, the name stays unmapped.
     pub fn new<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> RoleMap {
         let known = pairs.into_iter().filter_map(|(name, role)| Some((name.clone(), Role::parse(role)?)));
         RoleMap { names: Arc::new(known.collect()), knows_supabase: false }

@@ -68,7 +68,8 @@ impl Markers {
     pub(crate) fn split<'a>(self, path: &str, text: &'a str) -> Result<UpDownSections<'a>, Error> {
         let up_marker = if self == Markers::Goose { "-- +goose Up" } else { "-- migrate:up" };
         let mut halves = UpDownSections::default();
-        // `None` before the first marker. tern has no up marker.
+        // `is_up` is `None` until the first marker. But tern has no up marker, so with `Markers::Other` the file
+        // starts in an up section.
         let mut is_up = (self == Markers::Other).then_some(true);
         halves.up.extend(is_up.map(|_| Section::default()));
         let (mut from, mut line) = (0, 1);
@@ -142,7 +143,7 @@ impl Markers {
         Ok(halves)
     }
 
-    /// `comment` is what follows the two dashes.
+    /// Parses a marker. `comment` is the text of a line after its two leading dashes.
     fn parse(self, comment: &str) -> Option<Marker> {
         let comment = comment.trim();
         let direction = |rest: &str, up: &str, down: &str, option: &str| {

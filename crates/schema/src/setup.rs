@@ -13,15 +13,16 @@ pub struct Setup {
     search_path: Vec<String>,
     /// The history table's schema and name, if they are not the tool's defaults.
     history: Option<(String, String)>,
-    /// The schemas of the channel's additional histories.
+    /// The schemas of the channel's additional histories. An additional history is a further migration folder with its
+    /// own schema and history table (`--history SCHEMA=DIR`).
     pub histories: BTreeSet<String>,
     pub roles: RoleMap,
-    /// `None` if the operator has not chosen a mode. Grants are then automatic.
+    /// `None` if the operator has made no choice, which means automatic grants.
     pub grants: Option<Grants>,
     /// If this is `None`, Reeve refuses a table that has row-level security but no policy for the application.
     pub without_policies: Option<WithoutPolicies>,
-    /// Name patterns for the tables whose reads and writes are audited. `None` if the patterns are unknown. The
-    /// database's audit settings are then left unchanged.
+    /// Name patterns for the tables whose reads and writes are audited. `None` means that the patterns are unknown,
+    /// and leaves the database's audit settings unchanged.
     pub audited_tables: Option<Vec<String>>,
 }
 
@@ -88,7 +89,8 @@ impl Setup {
         self.each_history().filter_map(|(_, own)| own.history_table()).collect()
     }
 
-    /// Makes a script of an additional history run in that history's schema.
+    /// If `script` belongs to the additional history in `schema`, prepends a `SET search_path` so that the script runs
+    /// in that schema.
     pub fn enter_history(&self, schema: Option<&String>, script: &mut Script) {
         if let Some(sql) = schema.and_then(|_| self.of_history(schema).set_search_path()) {
             script.statements.insert(0, Statement::execute(1, &sql));
@@ -131,7 +133,8 @@ impl Setup {
         (!statements.is_empty()).then(|| statements.join("; "))
     }
 
-    /// Makes a file's `CREATE SCHEMA` optional if Reeve creates that schema before the file runs.
+    /// Reeve creates some schemas before a file runs. If the file has a `CREATE SCHEMA` for such a schema, this allows
+    /// the statement to fail.
     pub fn allow_existing_schemas(&self, migration: &mut Migration) {
         let history = self.history_names().map(|(schema, _)| schema);
         let created = self.search_path.iter().chain(&self.histories).map(String::as_str).chain(history);

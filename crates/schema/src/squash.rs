@@ -1,4 +1,5 @@
-//! Determines which of a channel's versions a folder's baseline replaces.
+//! A migration folder may squash its oldest files into one baseline file. This module determines which of the
+//! channel's versions that baseline replaces.
 
 use std::collections::BTreeSet;
 
@@ -56,8 +57,8 @@ pub fn plan<'a>(
                 || (order(old.name) == order(&first.name) && first.file.matches(old.checksum))
         });
         let mut squash = of_flyway(folder, versions)?;
-        // A baseline that was already pushed keeps its list of replaced versions. Versions that were merged later are
-        // not added to it, even if their numbers are lower.
+        // A baseline that was already pushed keeps its list of replaced versions. A version that reached the folder
+        // later is not added to the list, even if its number is lower than the baseline's.
         if let Some(squash) = squash.as_mut().filter(|_| is_pushed) {
             squash.stands_for = stood_for.to_vec();
         }
@@ -69,9 +70,10 @@ pub fn plan<'a>(
     }
     let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
     let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
-    // The versions before `first_kept` are squashed. A version that was merged late comes after `first_kept` in the
-    // channel, but has an earlier name. It also counts as squashed if the folder lacks it. Any other missing version
-    // means that the checkout is outdated, and the registry then refuses the push.
+    // The versions before `first_kept` are squashed. A version from a branch that was merged late can come after
+    // `first_kept` in the channel, although its name sorts earlier. If the folder lacks such a version, it counts as
+    // squashed too. If the folder lacks any other version, the Git checkout is outdated, and the registry refuses the
+    // push.
     let is_merged_late = |stored: &Stored<'_>| {
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };
@@ -101,8 +103,8 @@ fn of_atlas<'a>(
     let mut versions = Vec::new();
     for (name, parsed) in &folder.squashed {
         let version = parsed.as_ref().map_err(Error::clone)?;
-        // An earlier checkpoint is pushed as a version only in the first push, where it becomes the channel's first
-        // version.
+        // Leave out an earlier checkpoint, except in the channel's first push. In that push, the checkpoint becomes
+        // the channel's first version.
         if stored.is_empty() || !atlas::is_checkpoint(&version.file) {
             versions.push(version);
             stands_for.insert(name);

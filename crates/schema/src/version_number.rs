@@ -2,7 +2,8 @@
 
 use crate::Layout;
 
-/// Numbers of any length, compared part by part. `1.0` equals `01`.
+/// A version number such as `1.2.3`, compared part by part. Each part may have any number of digits. Leading zeros and
+/// trailing zero parts are ignored, so `1.0` equals `01`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(Vec<(usize, String)>);
 

@@ -1,5 +1,5 @@
-//! The cache's clock. It uses the kernel's coarse clock, because reading the exact time would account for about a
-//! fifth of the cost of a cached resolve.
+//! The cache's clock. It uses the kernel's coarse clock, because reading the exact time would make up about a fifth of
+//! the cost of resolving a cached tenant.
 
 use std::time::Instant;
 

@@ -11,8 +11,8 @@ use crate::Resolution;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// How long an active tenant may be served from the cache while no registry node answers.
 pub const GRACE: Duration = Duration::from_secs(15 * 60);
-/// How long a "not found" result is cached when the watch cannot be relied on to update it. The time is short because
-/// the tenant may be created soon.
+/// How long a "not found" result is cached if the registry's watch stream might miss the tenant's creation. The time
+/// is short because the tenant may be created soon.
 pub const UNKNOWN_LEASE: Duration = Duration::from_secs(2);
 
 /// Nanoseconds since the cache was created; negative for earlier times.
@@ -24,8 +24,8 @@ pub(super) struct CacheTime(pub(super) i64);
 pub(super) struct Stamp {
     /// The latest time at which the entry is known to have been current.
     as_of: CacheTime,
-    /// Packs three values into 64 bits: the revision, the offset of the entry's key in the tenant's packed strings,
-    /// and the `guarded` flag (see `new`). There is a stamp for every claim of every tenant, so its size matters.
+    /// Packs three values into 64 bits: the revision, the offset of the entry's key in `Resolution::strings`, and the
+    /// `guarded` flag (see `new`). A stamp must be small, because the cache has one for every claim of every tenant.
     packed: u64,
 }
 
@@ -71,7 +71,7 @@ impl Stamp {
     }
 
     /// Creates the stamp for a tenant that was not serving at `revision`. The stamp makes the cache ignore older
-    /// responses. It is already expired, so the next lookup asks a node.
+    /// responses. The stamp is created already expired, so the next lookup asks a registry node.
     pub(super) fn refusal(revision: u64) -> Stamp {
         Stamp::new(revision, CacheTime(i64::MIN), false)
     }

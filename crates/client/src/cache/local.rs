@@ -1,6 +1,6 @@
 //! A per-core cache of the most requested tenants.
 //!
-//! Returning a tenant increments its reference count, so cores that serve the same tenant contend for one cache line.
+//! Each lookup clones the tenant's `Arc`, so cores that serve the same tenant would contend for its reference count.
 //! Each core therefore keeps its own copies of frequently requested tenants.
 //!
 //! ```text
@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 use super::Entry;
 use crate::per_core::PerCore;
 
-/// The number of slots per core. When every slot holds a copy, they take half a megabyte per core.
+/// The number of slots per core. If every slot holds a copy, the slots take half a megabyte per core.
 const SLOTS: usize = 2_048;
 /// Claims are divided by hash into this many stripes, each with a change counter. A change to one claim invalidates
 /// the copies of all claims in the same stripe.
 const STRIPES: usize = 1_024;
-/// Several claims compete for one slot. A lookup of the slot's owner adds this much credit to the slot, and a lookup
-/// of a competing claim subtracts one. The owner loses the slot when the credit runs out. So the owner stays as long
-/// as it gets more than one lookup for every four lookups of its competitors.
+/// Several claims can hash to the same slot, and one of them owns it. A lookup of the owner adds this much credit to
+/// the slot, and a lookup of a competing claim subtracts one. The owner loses the slot when the credit runs out. So
+/// the owner keeps the slot as long as it gets more than one lookup for every four lookups of its competitors.
 const CREDIT_A_CALL: u8 = 4;
 const CREDIT_MAX: u8 = 64;
 /// A claim is not copied until its third lookup. This avoids most copies when traffic is spread evenly over many

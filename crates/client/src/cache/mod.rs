@@ -5,9 +5,11 @@
 //! responses ─► learn, learn_nobody ───┴─► sharded maps by claim ─► per-core copies ─► look_up
 //! ```
 //! Writers are serialized. A reader waits for a writer only if both use the same shard. A lookup touches two memory
-//! locations: the claim's slot, and the tenant with its strings. Keys point into those strings and are not copied.
+//! locations: the claim's slot in a hash table, and the tenant's resolution with its strings. The table does not copy
+//! its keys, but stores offsets into those strings.
 //!
-//! Correctness does not depend on the cache: a fenced PostgreSQL server refuses connections by itself.
+//! An outdated entry is safe. If it points to a PostgreSQL server that has been fenced, that server itself refuses the
+//! connection.
 
 mod clock;
 mod expiry;
@@ -84,7 +86,8 @@ pub enum InsertOutcome {
 struct WriterState {
     tenants: TenantIndex,
     homes: GroupInterner,
-    /// The revision that the watch has reached; zero until a listing is complete.
+    /// The revision that the watch has reached. A watch begins with a listing of all tenants, and this field is zero
+    /// until that listing is complete.
     watched: u64,
     /// Tenants seen in a listing that is under way.
     listing: Option<HashSet<TenantId>>,
@@ -110,7 +113,8 @@ impl Cache {
         self.look_up_at(selector, self.clock.at(now))
     }
 
-    /// Looks up a claim at the current time. The exact clock is read only if the coarse clock gives no valid entry.
+    /// Looks up a claim at the current time. Tries the cheap coarse clock first, and reads the exact time only if the
+    /// entry is missing or seems to have expired.
     #[inline]
     pub fn look_up_now(&self, selector: &Selector) -> Lookup {
         match self.look_up_at(selector, self.clock.soon()) {
@@ -184,8 +188,8 @@ impl Cache {
         self.put_nobody(selector.key(), Stamp::refusal(revision));
     }
 
-    /// Call this when the resolution `former` has turned out to be outdated. Removes the tenant that the claim
-    /// resolves to, unless the cache already has a newer resolution of the same tenant.
+    /// Call this when the resolution `former` has turned out to be outdated. Removes the tenant that is cached for the
+    /// claim, unless the cached entry is a newer resolution of the same tenant as `former`.
     pub fn forget_former(&self, selector: &Selector, former: &Resolution) {
         let mut writing = self.writing.lock();
         if let Some(Entry { known, stamp }) = self.entry(selector.key())
@@ -225,9 +229,9 @@ impl Cache {
         }
         // The listing's revision is not known until the listing ends, so use the revision of the tenant's last change.
         let mut revision = resolution.changed.0;
-        // A change of CA roots does not advance `changed`. A resolve may have cached this tenant with the old roots
-        // at a later revision, and `put` would then reject the new roots as outdated. In that case, use the cached
-        // entry's revision.
+        // A change of CA roots does not advance `changed`. So the cache may hold this tenant with the old roots, but
+        // at a revision later than `changed`. `put` would then reject the listed resolution, with its new roots, as
+        // outdated. To prevent that, use the cached entry's revision.
         let held = writing.tenants.get(&resolution.tenant);
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()

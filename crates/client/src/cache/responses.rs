@@ -1,4 +1,4 @@
-//! Updates the cache from a node's response to a resolve.
+//! Updates the cache when a registry node responds to a request to resolve a tenant.
 //!
 //! A node may lag behind the others, so a later response can hold older data. The cache keeps the response with the
 //! higher revision, regardless of the order of arrival.
@@ -36,8 +36,9 @@ pub(crate) fn found(
     }
 }
 
-/// Caches a refusal that a node decided at `revision`, and returns `error`. If the cached tenant is newer than the
-/// refusal, returns that tenant instead. A refusal without a revision counts as newer than any cached tenant.
+/// Records that a node refused the request at `revision`, and returns `error`. If the tenant's cache entry is newer
+/// than the refusal, returns the cached resolution instead. A refusal without a revision counts as newer than any
+/// entry.
 pub(crate) fn refused(
     cache: &Cache,
     selector: &Selector,
@@ -50,7 +51,8 @@ pub(crate) fn refused(
     if !is_definitive {
         return Err(error);
     }
-    // A refused tenant must not be used as a fallback, so remove it unless the cached entry is newer.
+    // Remove the refused tenant from the cache, so that it cannot be served later while no node answers. `forget`
+    // keeps an entry that is newer than the refusal.
     if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
         return match cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) | Lookup::Closed(known) | Lookup::Ask { fallback: Some(known) } => Ok(known),

@@ -1,4 +1,4 @@
-//! The client's error type. Its variants are distinguished by what the caller should do next.
+//! The client's error type. Errors are grouped into variants according to how the caller should react.
 
 pub(crate) mod status;
 

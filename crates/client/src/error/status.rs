@@ -1,4 +1,4 @@
-//! Converts a gRPC status into an `Error`, classified by what the caller should do next.
+//! Converts a gRPC status into an `Error`. The variant depends on how the caller should react.
 
 use std::{fmt, time::Duration};
 

@@ -18,8 +18,9 @@ impl Fleet {
     /// ends the connection. These errors can occur after a failover or an online move that this process has not
     /// learned of yet.
     ///
-    /// The call retries for up to [`Limits::patience`](crate::Limits::patience). During the switch of an online move,
-    /// the limit is [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN` is ever repeated.
+    /// The call retries for up to [`Limits::patience`](crate::Limits::patience). While an online move switches the
+    /// tenant to its new group, the limit is [`Builder::switch_timeout`](crate::Builder::switch_timeout). Only `BEGIN`
+    /// is ever repeated.
     pub async fn begin(&self, tenant: &Resolution) -> Result<Transaction<'static, Postgres>, Error> {
         let mut deadline = self.deadline();
         let mut newer: Option<Arc<Resolution>> = None;
@@ -30,8 +31,8 @@ impl Fleet {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
             };
-            // During a switch the pool makes its callers wait, and sqlx counts that wait towards its acquire timeout.
-            // Such a timeout is worth a retry.
+            // While the tenant switches to another group, the pool makes its callers wait. That wait can use up
+            // sqlx's acquire timeout, so in that case retry after a timeout too.
             let was_held = self.inner.pools.was_held(&tenant.tenant, asked_at);
             let is_transient =
                 may_have_moved(&error) || was_held && matches!(error, sqlx::Error::PoolTimedOut);

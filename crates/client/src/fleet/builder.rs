@@ -70,8 +70,8 @@ impl Builder {
         self
     }
 
-    /// How long [`Fleet::resolve`], [`Fleet::pool`] and [`Fleet::begin`] wait for the switch of an online move. A
-    /// value below [`Limits::patience`] has no effect. Default: 30 s.
+    /// How long [`Fleet::resolve`], [`Fleet::pool`] and [`Fleet::begin`] wait while an online move switches a tenant
+    /// to its new group. A value below [`Limits::patience`] has no effect. Default: 30 s.
     pub fn switch_timeout(mut self, timeout: Duration) -> Builder {
         self.switch_timeout = timeout;
         self
@@ -84,8 +84,8 @@ impl Builder {
     }
 
     /// Saves addresses and passwords in this file, so that the service can resolve tenants and open pools while no
-    /// registry node answers, even after a restart. `reeve group offline` sets which groups a service may save, and for
-    /// how long the saved data stays valid.
+    /// registry node answers, even after a restart. An operator allows this for each group with `reeve group offline`,
+    /// which also sets how long the saved data stays valid.
     ///
     /// The passwords are not encrypted, but only the file's owner can read them. The file's folder must exist. Several
     /// processes of one service may share the file. The watch must be enabled.
@@ -94,7 +94,7 @@ impl Builder {
         self
     }
 
-    /// Builds the fleet. Must be called inside a tokio runtime. The registry does not have to be reachable, because
+    /// Builds the [`Fleet`]. Must be called inside a tokio runtime. The registry does not have to be reachable, because
     /// connections are opened on first use.
     pub fn build(self) -> Result<Fleet, Error> {
         let (credentials, files) = match self.identity {
@@ -176,7 +176,7 @@ impl Builder {
 }
 
 impl Fleet {
-    /// Returns a builder for a fleet.
+    /// Returns a builder for a `Fleet`.
     pub fn builder() -> Builder {
         Builder {
             nodes: Vec::new(),

@@ -1,4 +1,5 @@
-//! Signs the statements that the registry sends to agents, and verifies them offline against the root certificate.
+//! Signs the statements that the registry sends to agents. Also verifies signed statements offline, against the root
+//! certificate.
 //!
 //! ```text
 //! statement (MessagePack) | signature of the node's key | chain: the node's leaf, issuing CA
@@ -20,8 +21,8 @@ use rustls::server::danger::ClientCertVerifier;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The signed bytes start with this prefix, because the node's key also signs TLS handshakes. The prefix ensures that
-/// the two kinds of signature cannot be confused.
+/// The signed bytes start with this prefix. The node's key also signs TLS handshakes, and the prefix ensures that a
+/// record's signature cannot be confused with a handshake's signature.
 const PREFIX: &[u8] = b"reeve record of an agent, format 1\0";
 /// The maximum size of a statement. It is enough for a tenant whose lists all have their maximum length.
 pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
@@ -133,7 +134,7 @@ impl RecordVerifier {
         })
     }
 
-    /// Trusts the roots that these credentials trust at the time of each verification.
+    /// Trusts the same roots as `credentials`. If those roots change, later verifications use the new roots.
     pub fn following(credentials: &Credentials) -> RecordVerifier {
         RecordVerifier {
             cluster: credentials.spiffe().cluster().to_owned(),

@@ -50,7 +50,7 @@ pub(super) fn plan(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
 /// that file and of all earlier files.
 fn check_sum<'a>(sum: &File, files: impl Iterator<Item = &'a File>) -> Result<(), Error> {
     let mut listed = sum.text()?.lines().filter_map(|line| line.trim_end().rsplit_once(" h1:"));
-    // Also hash the files with CRLF read as LF, because a Git checkout may have changed the line endings.
+    // A Git checkout may have changed the line endings, so compute a second hash in which CRLF is read as LF.
     let (mut exact, mut plain) = (Sha256::new(), Sha256::new());
     for file in files {
         exact.update(&file.path);

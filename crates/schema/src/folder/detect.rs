@@ -10,7 +10,7 @@ use crate::sections::Markers;
 use crate::version_number::{leading_digits, number_and_title, without_suffix};
 use crate::{Error, Layout, atlas, flyway};
 
-/// How many parent folders are searched for a project file.
+/// How many parent folders are searched for a `go.mod` or `Cargo.toml`.
 const PARENTS_MAX: usize = 5;
 
 pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>) -> Result<Layout, Error> {
@@ -69,7 +69,8 @@ pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result
         return Ok(());
     }
     let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
-    // A single SQL file among source files is not a dump: the migrations are written in code.
+    // A single SQL file among source code files is not a dump, because the migrations are then written in code. To
+    // refuse such a folder, count the code files as scripts too.
     let is_script =
         |entry: &&Entry| entry.stem().is_some() || (plan.layout == Layout::Dump && tools::is_code(entry));
     let scripts = entries.iter().filter(is_script);
@@ -122,7 +123,8 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
     let (mut has_sqlx_comment, mut has_other_markers) = (false, false);
     for entry in entries {
         let file = entry.read()?;
-        // A file that is not text is refused later, unless it is a down script.
+        // Treat a file that is not valid text as empty here. The parser refuses such a file later, unless it is a
+        // down script.
         let text = file.text().unwrap_or_default();
         match Markers::find(text).filter(|_| !are_pairs) {
             Some(Markers::Dbmate) => return Ok(Layout::Dbmate),
@@ -136,7 +138,8 @@ fn numbered_layout(root: &Path, entries: &[&Entry], warnings: &mut Vec<String>) 
             ["-- no-transaction", "-- Add migration script here", "-- Add up migration script here"];
         has_sqlx_comment |= comments.iter().any(|comment| text.starts_with(comment));
     }
-    // Atlas can also write folders in other tools' formats. Such a folder has an atlas.sum, but belongs to that tool.
+    // Atlas can also write a folder in the format of another tool. Such a folder has an atlas.sum, but is read with
+    // the other tool's layout.
     if is_of_atlas && !has_other_markers {
         return Ok(if stems.iter().any(is_half) { Layout::GolangMigrate } else { Layout::Atlas });
     }

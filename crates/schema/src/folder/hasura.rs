@@ -1,4 +1,4 @@
-//! Reads the folder of one of Hasura's databases: a subfolder for each migration, with `up.sql` and `down.sql`.
+//! Reads Hasura's migration folder for one database. Each migration has a subfolder with `up.sql` and `down.sql`.
 
 use super::Plan;
 use super::listing::Entry;

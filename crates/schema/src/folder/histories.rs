@@ -1,4 +1,5 @@
-//! Joins several migration histories, each with a schema and a history table of its own, into one list of files.
+//! Joins several migration histories into one list of files. A history is a folder of migrations that has its own
+//! schema and its own history table.
 //!
 //! The files of an additional history are named `SCHEMA/NAME`. In the first push, these files come before the files of
 //! the main folder.
@@ -48,8 +49,9 @@ impl Folder {
         Ok(())
     }
 
-    /// Moves the already pushed versions to the front, in the channel's order. Otherwise a new version of one history
-    /// would come before the pushed versions of the next history.
+    /// Moves the versions that are already pushed to the front, in the channel's order. The list starts out grouped by
+    /// history, so without this move a new version of one history would come before the pushed versions of the next
+    /// history.
     ///
     /// A new version that sorts before a pushed version of its own history stays before that version.
     pub fn follow_order(&mut self, pushed: &[&str]) {

@@ -1,4 +1,4 @@
-//! Lists the files below a folder, and checks the limits before any of them is read.
+//! Lists the files below a folder, and checks their number and size before any file is read.
 
 use std::collections::HashSet;
 use std::fs;

@@ -98,7 +98,8 @@ fn planned(root: &Path, listed: Vec<Listed>, kind: Kind) -> Result<Vec<Planned>,
                 "put it inside",
             ));
         }
-        // Names must be unique in a channel, but not in versions.toml. So append the number to a duplicate name.
+        // versions.toml may use a name twice, but a channel needs unique names. So append the entry's number to a
+        // duplicate name.
         while name.is_empty() || !names.insert(name.clone()) {
             name = format!("{name}_{number}");
         }

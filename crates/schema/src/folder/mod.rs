@@ -23,14 +23,14 @@ use crate::{Error, File, Kind, Layout, Migration, notes, placeholders};
 const MANIFEST: &str = "versions.toml";
 const PRISMA_LOCK: &str = "migration_lock.toml";
 const WARNINGS_MAX: usize = 20;
-/// The name under which the bootstrap script is recorded. No seed can have this name, because files that start with a
-/// dot are skipped.
+/// The name under which the bootstrap script is recorded among the seeds. No real seed can have this name, because
+/// files whose names start with a dot are skipped.
 const BOOTSTRAP: &str = ".bootstrap";
 
 #[derive(Clone, Debug)]
 pub struct Folder {
     pub layout: Layout,
-    /// Never empty. The versions, the repeatables and the seeds are each listed in execution order.
+    /// There is at least one version. This list, `repeatables` and `seeds` are each in execution order.
     pub versions: Vec<Migration>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
@@ -127,7 +127,7 @@ struct Planned {
     down: Option<Entry>,
     /// The checksum listed in versions.toml.
     sha256: Option<String>,
-    /// A note to attach to both the up and the down script.
+    /// The key and value of a comment line to append to the up script and the down script (see `notes`).
     note: Option<(&'static str, String)>,
 }
 
@@ -361,8 +361,8 @@ impl Plan {
     fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {
         let mut file = entry.read()?;
         if let Some((key, value)) = &planned.note {
-            // Validate the text before attaching the note. The note adds LFs, so afterwards a file with CR-only line
-            // endings would no longer be detected.
+            // Validate the text before attaching the note. The check for CR-only line endings refuses only a file
+            // that has no LF, and the note adds LFs.
             if entry.location == planned.up.location {
                 file.text()?;
             }
@@ -396,7 +396,8 @@ fn is_cut_short(dump: &File) -> bool {
 }
 
 /// Whether a down script holds only the placeholder comment that Hasura, sqlx or Diesel generated. Such a script is
-/// ignored. Running it would count as a rollback without undoing anything, so the version would be applied twice.
+/// ignored. If it ran, the version would count as rolled back although nothing was undone, and could later be applied
+/// a second time.
 fn is_unwritten(down: &crate::File) -> bool {
     let generated = [
         "Could not auto-generate a down migration",

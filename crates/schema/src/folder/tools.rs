@@ -1,4 +1,4 @@
-//! Chooses and orders a folder's files by the rules of its tool.
+//! Selects a folder's files and puts them in order, following the rules of the folder's migration tool.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -237,8 +237,9 @@ pub(super) fn numbered(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> 
     problems.finish()
 }
 
-/// Whether this is the folder's first file, is named `_init.sql`, and is dated before 9 December 2021. Supabase neither
-/// runs nor records such a file. If Reeve kept it, an imported database would seem to lack that migration.
+/// Whether this is the folder's first file and is named `TIMESTAMP_init.sql`, with a timestamp before 9 December 2021.
+/// Supabase neither runs nor records such a file. If Reeve kept the file, an imported database would seem to lack that
+/// migration.
 fn is_old_supabase_init(entry: &Entry, entries: &[Entry]) -> bool {
     let time = leading_digits(&entry.path);
     time.len() == 14

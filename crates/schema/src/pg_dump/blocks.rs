@@ -47,8 +47,8 @@ impl Blocks {
         self.array::<5>(input).map(int_from).transpose()
     }
 
-    /// Appends rows or a large object to `out`, until `out` has at least `wanted` bytes. Returns false at the end of
-    /// the data.
+    /// Appends table rows or the bytes of a large object to `out`, until `out` has at least `wanted` bytes. Returns
+    /// `Some(false)` at the end of the data.
     pub fn read(
         &mut self,
         input: &mut &[u8],
@@ -78,7 +78,7 @@ impl Blocks {
         Ok(Some(true))
     }
 
-    /// Returns how many bytes of `piece` it used.
+    /// Decodes bytes from the front of `piece` into `out`. Returns the number of bytes consumed.
     fn append(&mut self, piece: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
         let decompressor = match (&mut self.decompressor, self.compression) {
             (Some(decompressor), _) => decompressor,

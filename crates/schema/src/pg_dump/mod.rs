@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 pub use self::blocks::Blocks;
 
-/// The minor versions of the format that pg_dump 9.0 to 18 write.
+/// The supported minor versions of the archive format. They cover pg_dump 9.0 through 18.
 const VERSIONS: RangeInclusive<u8> = 12..=16;
 pub const CUSTOM_FORMAT: u8 = 1;
 /// The offset flag of an entry that has no data block.
@@ -28,7 +28,7 @@ pub const LARGE_OBJECTS_BLOCK: u8 = 3;
 #[derive(Debug)]
 pub enum Error {
     Io(io::Error),
-    /// The source ended. At least this many more bytes are needed.
+    /// The source ended too early. At least this many more bytes are needed.
     Short(u64),
     NotAnArchive,
     /// The format's major and minor version, which this release does not support.
@@ -149,7 +149,8 @@ impl Header {
         }
         entry.owner = text(source)?;
         entry.has_oids = text(source)? == b"true";
-        // Skip the entry's dependencies. A load that keeps the entries in order does not need them.
+        // Skip the entry's dependencies. They are not needed as long as the entries are restored in the archive's
+        // order.
         while optional_text(source)?.is_some() {}
         match self.offset_bytes {
             Some(length) => {

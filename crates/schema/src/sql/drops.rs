@@ -1,4 +1,4 @@
-//! Lists the objects that a script drops or empties, so that a person can decide whether to run the script.
+//! Lists the objects that a script would drop or empty, so that an operator can decide whether to run the script.
 
 use super::Script;
 use super::keywords::KeywordMatcher;

@@ -7,7 +7,7 @@ pub enum Class {
     /// A keyword, or an identifier without quotes.
     Word,
     QuotedName,
-    /// A string in single quotes, with its prefix.
+    /// A string in single quotes, including any prefix such as `E`.
     String,
     DollarString,
     Number,
@@ -122,7 +122,7 @@ impl<'a> Iterator for Lexer<'a> {
     }
 }
 
-// Each function below returns the length of the token that `rest` starts with, or `None` if it has no end.
+// Each function below returns the length of the token at the start of `rest`, or `None` if the token is unterminated.
 
 fn word(rest: &[u8]) -> usize {
     let mut at = 1;
@@ -174,7 +174,7 @@ fn block_comment(rest: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The opening quote is at `open`. A quote inside the token is doubled.
+/// A quoted string or name whose opening quote is at index `open`. A doubled quote does not end the token.
 fn quoted(rest: &[u8], open: usize) -> Option<usize> {
     let quote = rest[open];
     let mut at = open + 1;

@@ -1,4 +1,4 @@
-//! Warns about statements that lock or rewrite a table, drop data, or break running code.
+//! Warns about statements that lock or rewrite a table, drop data, or break the application code that is deployed.
 //!
 //! The Squawk linter finds most of these statements. This module adds checks where Squawk has no rule.
 
@@ -240,7 +240,8 @@ fn changed_table(words: KeywordMatcher<'_>) -> Option<String> {
         &["refresh", "materialized", "view"],
     ];
     let rest = verbs.iter().find_map(|verb| words.after(verb)).or_else(indexed)?;
-    // A DROP of several tables may include one that existed before the script.
+    // Return `None` for a DROP of several tables, so that it is always checked. Even if the script created the first
+    // table, another table in the list may hold data.
     let is_list = words.starts(&["drop"]) && words.has(&[","]);
     (!is_list).then(|| table_key(rest.skip(&["if", "exists"]).skip(&["only"])))
 }

@@ -31,14 +31,14 @@ use crate::sections::{Piece, Section};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     pub statements: Vec<Statement>,
-    /// False if the script has the tool's no-transaction marker, its own BEGIN and COMMIT, or a statement that cannot
-    /// run in a transaction.
+    /// Whether Reeve wraps the script in one transaction. False if the script has the tool's no-transaction marker,
+    /// has its own BEGIN and COMMIT, or has a statement that cannot run in a transaction.
     ///
     /// The exception is a script that is exactly one `BEGIN ... COMMIT` block. Then the field is true, and the BEGIN
     /// and COMMIT are removed from `statements`. A BEGIN with transaction modes is replaced by `SET TRANSACTION`.
     pub in_transaction: bool,
-    /// The script is one `BEGIN ... COMMIT` block, or has a statement such as `SET LOCAL` that lasts only until the
-    /// next commit.
+    /// Whether Reeve must not commit partway through the script. True if the script is one `BEGIN ... COMMIT` block,
+    /// or has a statement such as `SET LOCAL` whose effect lasts only until the next commit.
     pub must_be_atomic: bool,
     /// Notes from the role mapping, each with its line number.
     pub role_notes: Vec<(u32, RoleNote)>,
@@ -83,8 +83,8 @@ impl Statement {
     }
 }
 
-/// Splits the output of `pg_restore` into statements. The text must not contain `COPY`. Statements that a migration
-/// may not run are accepted here.
+/// Splits the output of `pg_restore` into statements. The text must not contain `COPY`. This function also accepts
+/// statements that are forbidden in a migration.
 pub fn split(path: &str, text: &str) -> Result<Vec<Statement>, Error> {
     let mut splitter = Splitter::new(path, Piece { text, line: 1 });
     let mut statements = Vec::new();

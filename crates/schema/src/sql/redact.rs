@@ -1,4 +1,5 @@
-//! Removes literals, comments and unknown names from a statement, which may be invalid or cut off anywhere.
+//! Removes literals, comments and unknown names from an SQL statement. The statement may be invalid, or truncated at
+//! any point.
 
 use super::lexer::{Class, Lexer};
 
@@ -59,7 +60,7 @@ fn is_in_doubt(class: Class, text: &str) -> bool {
         Class::Unterminated => true,
         // Whether a backslash escapes a quote depends on `standard_conforming_strings`, which is unknown here.
         Class::String => text.split('\'').any(ends_with_escape),
-        // The start of a dollar quote that is cut off or invalid.
+        // A lone `$` may be the start of a dollar quote that is truncated or invalid.
         _ => text == "$",
     }
 }

@@ -1,7 +1,7 @@
 //! Recognises statements that a tenant's migration role may not run.
 //!
-//! A statement is refused only if it is certain to be forbidden. Any other forbidden statement fails PostgreSQL's
-//! privilege checks when the file runs.
+//! This module refuses a statement only if the statement is certainly forbidden. If the module misses a forbidden
+//! statement, PostgreSQL's privilege checks reject that statement when the file runs.
 
 use super::keywords::KeywordMatcher;
 use super::split::RawStatement;
@@ -183,7 +183,7 @@ fn lets_everyone_create(words: KeywordMatcher<'_>) -> bool {
         _ => words.after(&["grant"]),
     };
     grant.is_some_and(|grant| {
-        // In `ON schema TO`, schema is the name of a table.
+        // In `GRANT ... ON schema TO ...`, the word `schema` is a table's name, not the keyword.
         let on_schema =
             grant.find(&["on", "schema"]).is_some_and(|names| names.after_any(&["to", ".", ","]).is_none());
         let on_new_schemas = words.starts(&["alter"]) && grant.has(&["on", "schemas"]);

@@ -12,10 +12,10 @@ use crate::roles::{Role, RoleMap, TENANT};
 /// How many levels of nested string literals are searched for role names.
 const DEPTH_MAX: usize = 4;
 const VERBS: [&str; 7] = ["grant", "revoke", "create", "alter", "drop", "set", "comment"];
-/// The object types that the application can own. A restore preserves ownership only for these types, and gives all
-/// other objects to the owner role.
+/// The object types that the application's role can own. A restore preserves ownership only for these types, and gives
+/// all other objects to the tenant's owner role.
 const OWNABLE: [&str; 6] = ["table", "sequence", "view", "function", "procedure", "aggregate"];
-/// If a `DO` block contains one of these texts, its string literals may be role names.
+/// If a `DO` block contains one of these substrings, the block's string literals may be role names.
 const LOOKS_UP_ROLES: [&str; 8] =
     ["pg_roles", "pg_user", "pg_authid", "regrole", "_privilege(", "'grant ", "'revoke ", "'create policy "];
 
@@ -49,8 +49,8 @@ pub enum RoleNote {
     RevokesColumn,
     /// The statement mentions this mapped role name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// The statement makes this role the owner of a view or function. The object goes to the tenant's owner role
-    /// instead, so it runs with more privileges than intended.
+    /// The statement asks for this role to own a view or function. Reeve gives the object to the tenant's owner role
+    /// instead, so the object runs with more privileges than intended.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),
@@ -180,7 +180,8 @@ impl Mapper<'_> {
             return self.privileges(words, edits);
         }
         if let Some(rest) = words.after(&["create", "schema"]) {
-            // `CREATE SCHEMA AUTHORIZATION x` names the schema after the role. Keep that name when the role is mapped.
+            // `CREATE SCHEMA AUTHORIZATION x` gives the schema the name `x`. Mapping the role would change that name
+            // too, so write the schema's name explicitly.
             if let [keyword, owner, ..] = rest.skip(&["if", "not", "exists"]).0
                 && keyword.is("authorization")
                 && self.roles.get(&owner.value()).is_some()

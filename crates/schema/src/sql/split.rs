@@ -31,7 +31,7 @@ pub(super) struct Splitter<'a> {
     path: &'a str,
     text: &'a str,
     pub(super) lexer: Lexer<'a>,
-    /// The line of the byte at `counted`.
+    /// The line number at the byte offset `counted`.
     line: u32,
     counted: usize,
 }
@@ -207,7 +207,7 @@ impl<'a> Splitter<'a> {
         memchr(b'\n', &self.text.as_bytes()[from..]).map_or(self.text.len(), |at| from + at + 1)
     }
 
-    /// Offsets must not decrease from one call to the next.
+    /// The line number at `offset`. The offset must not decrease from one call to the next.
     fn line_at(&mut self, offset: usize) -> u32 {
         self.line += newlines(&self.text.as_bytes()[self.counted..offset]);
         self.counted = offset;

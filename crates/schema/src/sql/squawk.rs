@@ -74,7 +74,7 @@ pub fn syntax_errors(path: &str, statements: &[Statement]) -> Vec<String> {
     on_large_stack(|| statements.iter().filter_map(first_error).collect()).unwrap_or_default()
 }
 
-/// `None` if the parser panics.
+/// Runs `work` on a thread with a large stack. Returns `None` if the thread cannot start or if `work` panics.
 fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
     thread::scope(|scope| {
         thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).ok()?.join().ok()

@@ -8,7 +8,7 @@ use super::split::RawStatement;
 use super::{Script, Statement};
 use crate::Error;
 
-/// Follows the transaction control of a script, statement by statement.
+/// Tracks where a script begins and ends transactions, one statement at a time.
 #[derive(Default)]
 pub(super) struct Transactions {
     /// The line on which the currently open transaction began.
@@ -18,8 +18,8 @@ pub(super) struct Transactions {
     /// If the first statement is a BEGIN, this holds its transaction modes, which may be an empty string.
     leading_begin: Option<String>,
     ends_with_commit: bool,
-    /// The script has a COMMIT or ROLLBACK without a BEGIN, which ends the transaction that the migration tool opened
-    /// around the script.
+    /// The script has a COMMIT or ROLLBACK without a matching BEGIN. Such a statement ends the transaction that the
+    /// migration tool opened around the script.
     ends_outer: bool,
     needs_autocommit: bool,
     /// Enum values that the script adds. They cannot be used before they are committed.

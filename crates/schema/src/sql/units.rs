@@ -1,4 +1,4 @@
-//! Cuts a script that runs without a wrapping transaction into units, which commit one by one.
+//! Some scripts are not wrapped in one transaction. This module splits such a script into units that commit separately.
 
 use super::keywords::KeywordMatcher;
 use super::lexer::{Class, Lexer, Token};
@@ -10,7 +10,7 @@ const LEADING_WORDS: usize = 24;
 /// One statement, or one `BEGIN ... COMMIT` block of the script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unit<'a> {
-    /// The script's own `BEGIN`, which may have modes.
+    /// The script's own `BEGIN` statement, including any transaction modes such as an isolation level.
     pub begin: Option<&'a str>,
     /// The unit's statements, excluding the statements that begin and end the block.
     pub statements: &'a [Statement],

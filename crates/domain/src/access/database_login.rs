@@ -106,7 +106,7 @@ pub struct Create {
     pub reason: String,
     pub verifier: String,
     pub duration_ms: u64,
-    /// The actor's session, if the actor has signed in.
+    /// The session of the actor (the principal that sends this command), if the actor has signed in.
     pub session: Option<SessionId>,
 }
 
@@ -137,7 +137,7 @@ pub fn role(tenant: &TenantId, access: Access, id: &LoginId) -> String {
     format!("{tenant}_{kind}{}", id.digits())
 }
 
-/// Removes control characters from the reason why a login is disabled, and truncates the reason for storage. The
+/// Prepares the reason in [`Status::Disabled`] for storage: removes control characters and truncates the text. The
 /// reason is untrusted, because it may quote an object name that a tenant chose.
 pub fn printable(why: &str) -> String {
     why.chars().filter(|c| !c.is_control()).take(400).collect()

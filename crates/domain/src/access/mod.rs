@@ -1,8 +1,8 @@
 //! Access control: principals, roles, access policies, sign-in and personal database logins.
 //!
-//! `role` lists the actions that each built-in role allows. Other modules name the action that each command requires.
-//! `policy` stores the Cedar policies and the approvals that operators add. Other modules admit and revoke principals
-//! through `principal`.
+//! `role` lists the actions that each built-in role allows. Each command declares, in its own module, which action it
+//! requires. `policy` stores the operators' Cedar policies and approvals. `principal` has the functions with which
+//! other modules add and revoke principals.
 
 pub mod database_login;
 pub mod identity;

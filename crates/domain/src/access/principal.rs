@@ -27,8 +27,8 @@ pub struct Principal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anew: Option<Stamp>,
     pub created: Stamp,
-    /// Increases whenever the principal's rights change. A command carries the number that its actor had when the
-    /// command was authorized, and `apply` checks that the number is still current.
+    /// Increases whenever the principal's rights change. Each command records its actor's `rev` at the time of
+    /// authorization, and `apply` checks that this `rev` is still current.
     pub rev: u64,
     pub modified: Revision,
 }
@@ -63,7 +63,7 @@ pub struct JoinToken {
     pub external: bool,
 }
 
-/// The use of a join token.
+/// The record of how and when a join token was used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRedemption {
@@ -72,7 +72,7 @@ pub struct TokenRedemption {
     pub node: Option<NodeId>,
 }
 
-/// The most join tokens that may be open at once.
+/// The maximum number of unexpired join tokens.
 pub const TOKENS_MAX: usize = 10_000;
 /// The longest a token may live.
 pub const TOKEN_TTL_MS_MAX: u64 = 24 * 3_600_000;
@@ -89,8 +89,8 @@ pub struct MintToken {
     pub group: Option<Name>,
     pub tenants: BTreeSet<TenantId>,
     pub ttl_ms: u64,
-    /// The node that created the token in order to rejoin under a new id.
-    /// The token is invalid once that node is removed.
+    /// Set if a node created the token in order to rejoin under a new id. Holds the node's old id. The token becomes
+    /// invalid when the old id is removed from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NodeId>,
     /// Whether the token is for an agent of an external group.
@@ -136,7 +136,8 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
-    // A node's new token for rejoining replaces its unused token, so that the node cannot stockpile tokens.
+    // When a node creates a token to rejoin, any unused token that it created earlier is dropped. This keeps the node
+    // from stockpiling tokens.
     let is_replaced = |t: &JoinToken| {
         t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
     };

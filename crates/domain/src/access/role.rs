@@ -18,7 +18,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Role; 6] =
         [Role::Node, Role::Agent, Role::Service, Role::Operator, Role::Auditor, Role::Admin];
 
@@ -72,7 +72,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// All of them.
+    /// All actions.
     pub const ALL: [Action; 25] = [
         Action::ResolveTenant,
         Action::ReadCredential,
@@ -132,8 +132,9 @@ impl Action {
         }
     }
 
-    /// Whether the action is checked against the caller's scope. Actions on one tenant are checked. A schema push is
-    /// checked too: it changes a whole channel, so a caller that is limited to some tenants may not push.
+    /// Whether the action is checked against the caller's scope. This is true for actions on one tenant. It is also
+    /// true for a schema push: a push affects every tenant on a channel, so a caller that is limited to some tenants
+    /// may not push.
     pub fn is_scoped(self) -> bool {
         matches!(
             self,

@@ -37,14 +37,15 @@ pub enum ChainBreak {
     #[error("shard {shard}: ends at record {got}, but its head is at {expected}")]
     Tail {
         shard: String,
-        /// The sequence of the head.
+        /// The sequence number of the expected head.
         expected: u64,
-        /// The last sequence seen.
+        /// The sequence number of the last verified record.
         got: u64,
     },
 }
 
-/// Reads one shard's records in order and reports where the chain breaks.
+/// Reads one shard's records in order and reports where the chain breaks. A shard is the chain of one tenant, or the
+/// chain of the fleet.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     shard: String,
@@ -104,7 +105,7 @@ impl Verifier {
         self.head
     }
 
-    /// Compares the end of the chain with a head from another source.
+    /// Checks that the chain ends at `head`, which the caller obtained from another source.
     pub fn finish(self, head: &Head) -> Result<(), ChainBreak> {
         if self.head != *head {
             return Err(ChainBreak::Tail {

@@ -58,7 +58,7 @@ pub struct Settings {
     pub every_ms: u64,
 }
 
-/// A checkpoint that is in the store.
+/// A checkpoint that has been written to a backup store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Written {
@@ -241,10 +241,11 @@ pub fn overdue(state: &State, now: Stamp) -> Option<String> {
     })
 }
 
-/// The time since the last checkpoint, or else since the first store was added.
+/// The time since the last checkpoint. Before the first checkpoint, it is the time since the first backup store was
+/// added.
 ///
-/// Writing a checkpoint adds an audit record. Returns `None` if that record is the only unsigned one, so that an idle
-/// fleet writes no further checkpoints.
+/// Writing a checkpoint itself adds an audit record, which that checkpoint does not cover. If no other record has been
+/// added since, this returns `None`. Otherwise an idle fleet would write checkpoints forever.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     let known = &state.checkpoints;
     let since = match &known.last {

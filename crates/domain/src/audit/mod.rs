@@ -10,8 +10,8 @@
 //! ```
 //!
 //! `store` describes where PostgreSQL's records are kept, and searches both logs. `checkpoint` schedules the signed
-//! checkpoints of both logs. `detail` defines the fixed text format that describes clones, exports and sinks in
-//! records.
+//! checkpoints of both logs. `detail` defines the fixed text format in which records describe clones, exports and
+//! change streams.
 
 mod canonical;
 mod chain;

@@ -23,7 +23,7 @@ pub struct Seed {
     /// SHA-256 of the certificate that the caller presented.
     #[serde(default, deserialize_with = "serde_bytes::deserialize")]
     pub certificate: Option<Hash>,
-    /// The approval that the command uses up.
+    /// The approval that allows the command. Applying the command marks the approval as used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<ApprovalId>,
 }
@@ -36,7 +36,7 @@ pub struct Head {
     pub chain: Hash,
 }
 
-/// A record as it is kept: the bytes that were hashed, and the hashes.
+/// A record in its stored form: its canonical bytes and its hashes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {

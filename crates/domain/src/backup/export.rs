@@ -42,8 +42,8 @@ pub struct StartDraft {
 pub struct Export {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<Box<Masking>>,
-    /// If true, the export sends no rows. It sends a draft of masking rules or, if `masking` is set, the problems that
-    /// it finds in those rules.
+    /// If true, the export sends no rows. If `masking` is unset, the export sends a draft of masking rules. If
+    /// `masking` is set, the export checks those rules and sends the problems that it finds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draft: bool,
 }

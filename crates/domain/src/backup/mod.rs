@@ -38,8 +38,8 @@ pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
 pub const NO_KEY: &str = "BACKUP_KEY";
-/// The most backups of one tenant. No policy keeps this many. Under a legal hold, daily backups reach this limit after
-/// about ten years.
+/// The maximum number of backups per tenant. No policy keeps this many. But backups do not expire under a legal hold,
+/// so daily backups would then reach this limit after about ten years.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -51,13 +51,13 @@ pub struct Catalog {
     pub policy: Option<Policy>,
     /// Ordered by `data_time`.
     pub backups: Vec<Backup>,
-    /// Failed backups, whose objects are deleted with the next expiry.
+    /// Failed backups. The next operation that expires the tenant's backups deletes their objects.
     pub incomplete: Vec<BackupRef>,
     /// Replaced databases that are still kept, oldest first.
     pub kept: Vec<KeptDatabase>,
     /// Why the last backup failed.
     pub backup_failure: Option<Failure>,
-    /// Why the last expiry failed.
+    /// Why the last operation that expired backups failed.
     pub expiry_failure: Option<Failure>,
     pub drill: Option<verify::Drill>,
     /// When a person last cancelled a scheduled operation.
@@ -122,9 +122,9 @@ pub struct Backup {
 pub enum Kind {
     Scheduled,
     Manual,
-    /// Its tenant was being deleted.
+    /// The backup was taken just before its tenant was deleted.
     Final,
-    /// It was made from the WAL archive, for a restore.
+    /// The backup was made from the WAL archive, for a point-in-time restore.
     PointInTime,
 }
 
@@ -133,7 +133,7 @@ pub enum Kind {
 pub enum Status {
     Verified,
     Damaged,
-    /// Its objects are being deleted.
+    /// The backup's objects are being deleted.
     Expiring,
     /// The tenant's key is missing, so the backup cannot be read. It may still be intact.
     NoKey,
@@ -161,7 +161,7 @@ pub struct KeptDatabase {
     pub until: Stamp,
     pub schema_version: u32,
     pub schema_checksum: String,
-    /// It is being dropped, and cannot be brought back.
+    /// The database is being dropped, and cannot be brought back.
     pub dropping: bool,
 }
 
@@ -203,8 +203,8 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
-    /// The newest backup whose key is missing. `None` if a later backup is verified. When this backup's key is
-    /// missing, the older backups probably cannot be decrypted either.
+    /// The newest backup whose key is missing, or `None` if a later backup is verified. If this returns a backup, the
+    /// older backups probably cannot be decrypted either.
     fn without_key(&self) -> Option<&Backup> {
         let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
@@ -258,7 +258,7 @@ pub fn kept_database(tenant: &TenantId, operation: &OperationId) -> String {
     format!("{tenant}_old_{}", operation.digits())
 }
 
-/// How many names an agent may ask [`unlisted_databases`] about in one call.
+/// The maximum number of database names that an agent may send in one call. See [`unlisted_databases`].
 pub const UNLISTED_QUERY_MAX: usize = 1_000;
 
 /// Returns the replaced databases in `names` that the registry does not know. A database is known if its tenant's
@@ -281,7 +281,8 @@ pub fn open_to<'a>(state: &'a State, agent: &Name) -> impl Iterator<Item = &'a B
     operation::assigned_to(state, agent).flat_map(Operation::backups)
 }
 
-/// A backup that can be read: the one with this id, or the last verified one.
+/// Finds the tenant's backup with this id, unless that backup is being deleted. If `id` is `None`, finds the last
+/// verified backup.
 pub fn find<'a>(state: &'a State, tenant: &TenantId, id: Option<&BackupId>) -> Result<&'a Backup, Refusal> {
     let slug = deleted::slug_of(state, tenant)?;
     let catalog = state.backups.get(tenant);

@@ -8,14 +8,14 @@ use crate::machine::operation::{self, Cancel, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The most scheduled backups per tenant that a policy may keep. This bounds the size of State.
+/// The maximum number of scheduled backups that a policy may keep per tenant. This bounds the size of State.
 pub const KEPT_BY_POLICY_MAX: u64 = 1_000;
 
 /// When a tenant is backed up, and how long its backups are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
-    /// 0: no scheduled backups.
+    /// The interval between backups. 0 means that no backups are scheduled.
     pub every_ms: u64,
     /// Every backup is kept for this many days.
     pub daily: u32,
@@ -23,7 +23,7 @@ pub struct Policy {
     pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
-    /// 0: no scheduled drills.
+    /// The interval between drills, which are test restores. 0 means that no drills are scheduled.
     pub drill_every_ms: u64,
     /// How long the old database is kept after a restore has replaced it.
     pub keep_replaced_ms: u64,
@@ -44,7 +44,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The longest of its retention periods.
+    /// The longest of the policy's retention periods.
     pub fn span_ms(&self) -> u64 {
         let periods = [(self.daily, 1), (self.weekly, 7), (self.monthly, 31), (self.yearly, 366)];
         let days = periods.map(|(count, days)| u64::from(count) * days);
@@ -86,7 +86,7 @@ pub fn of(state: &State, tenant: &TenantId) -> Policy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
-    /// `None`: the fleet's default.
+    /// The tenant whose policy changes. `None` changes the fleet's default policy.
     pub tenant: Option<TenantId>,
     /// Reset the policy to the default before applying the other fields.
     pub reset: bool,

@@ -14,8 +14,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 
-/// The most failed backups per tenant that are recorded for cleanup. A few are enough: long runs of failures come from
-/// a store that is down, and those attempts leave no objects to clean up.
+/// The maximum number of failed backups per tenant that are recorded for cleanup. A few are enough. When many backups
+/// fail in a row, the cause is a store that is down, so those backups leave no objects to clean up.
 const INCOMPLETE_MAX: usize = 4;
 
 /// Starts a backup.
@@ -121,8 +121,8 @@ impl Workflow for Take {
         if let Some(copy) = store::copy::copy_of(state, &self.backup.store).filter(|_| taken.in_copy) {
             self.backup.store = copy.name.clone();
         }
-        // The reported time comes from the database host's clock, which must not decide which backup is the latest or
-        // when a backup expires. So the time is clamped to the registry's own timestamps.
+        // The reported time comes from the database host's clock, which may be wrong. A wrong time would affect the
+        // order of backups and their expiry, so the time is clamped to the registry's own timestamps.
         let data_time = match self.kind {
             Kind::PointInTime => taken.data_time,
             _ => taken.data_time.max(operation.created),

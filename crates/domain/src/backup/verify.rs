@@ -64,7 +64,8 @@ impl Drill {
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    // By default, retry the backup whose key was missing: the key may have been put back.
+    // If the request names no backup and a backup's key was missing, check that backup again. Someone may have put
+    // the key back.
     let without_key = state.backups.get(&order.tenant).and_then(|catalog| catalog.without_key());
     let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
     let backup = super::find(state, &order.tenant, id)?.at.clone();
@@ -103,8 +104,8 @@ pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup
         false => super::Status::after_failure(state, operation),
     };
     super::edit(state, &operation.tenant, |catalog| {
-        // If this backup's key was missing, a passed check shows that the key is back. Forget the drill that failed
-        // because of the missing key.
+        // If this backup's key was missing and the check has now passed, the key is back. Remove the record of the
+        // drill that failed because the key was missing.
         if passed && catalog.without_key().is_some_and(|known| known.at == *backup) {
             catalog.drill.take_if(|drill| drill.backup == backup.id && drill.error.is_some());
         }

@@ -23,7 +23,8 @@ use crate::values::{Cidr, Claim, Name, Slug};
 /// The current version of the record format.
 pub const FORMAT: u32 = 1;
 
-/// The largest number that a record may contain. Counting a million per second would take 140 years to reach it.
+/// The largest number that a record may contain. A counter that rises by a million per second would need 140 years to
+/// reach it.
 pub const NUMBER_MAX: u64 = 1 << 52;
 
 /// A record contains a number that is too large to come from a working registry.
@@ -43,7 +44,7 @@ pub struct Statement {
     pub format: u32,
     pub cluster: String,
     pub cluster_id: String,
-    /// The agent that received it.
+    /// The agent that received the record.
     pub agent: Name,
     /// The revision of the record's content. If two records have the same subject, the newer record wins.
     pub revision: Revision,
@@ -78,7 +79,8 @@ pub struct HostedGroup {
     /// Omitted if no agent of the group can work with a key ring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
-    /// Set for an external group. The provider's CA is left out; the acting agent reports it again after a restore.
+    /// Set for an external group. The hosting provider's CA is left out, because the agent that manages the server
+    /// reports that CA again after the registry is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalGroup>,
 }
@@ -121,7 +123,8 @@ impl std::fmt::Display for Subject {
 }
 
 impl Statement {
-    /// Checks that no number exceeds [`NUMBER_MAX`]. A larger one could make later counting overflow.
+    /// Checks that no number exceeds [`NUMBER_MAX`]. A larger number could overflow when the registry later increments
+    /// it.
     pub fn check(&self) -> Result<(), NumberOutOfRange> {
         let own = [("revision", self.revision.0), ("time", self.at.0)];
         let body = match &self.said {
@@ -214,8 +217,8 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
         && (credential, legal_hold, created) == (&other.credential, &other.legal_hold, &other.created)
 }
 
-/// The record about a tenant for a group's agents. An unknown tenant gives `None` rather than `Gone`, because `state`
-/// may be stale.
+/// Builds the record about a tenant that is sent to a group's agents. If `state` has neither the tenant nor its
+/// tombstone, this returns `None` rather than `Gone`: `state` may be stale, and the tenant may exist.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
         Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
@@ -227,7 +230,7 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
     }
 }
 
-/// The record about a group for its own agents.
+/// Builds the record about a group that is sent to the group's own agents.
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody)> {
     let region = state.regions.get(&group.region)?.clone();
     let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);

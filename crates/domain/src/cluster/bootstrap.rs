@@ -22,7 +22,7 @@ pub struct BootstrapCluster {
     /// Certificates of the issuing CA and the root.
     pub issuing_chain_pem: String,
     pub issuing_key: Sealed,
-    /// The root CA's key, with which the issuing CA renews itself.
+    /// The root CA's key. The registry needs it to renew the issuing CA automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root_ca_key: Option<Sealed>,
     pub audit_key: Sealed,
@@ -31,8 +31,8 @@ pub struct BootstrapCluster {
     pub node: NodeId,
     pub api_address: String,
     pub peer_address: String,
-    /// The initial cluster version, taken from the bootstrapping node. This field is missing from a log entry that was
-    /// written by a release that supported only the first cluster version.
+    /// The initial cluster version, taken from the bootstrapping node. Releases that supported only the first cluster
+    /// version did not write this field, so it defaults to that version.
     #[serde(default = "first_version", skip_serializing_if = "is_first_version")]
     pub version: u32,
 }

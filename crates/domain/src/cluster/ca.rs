@@ -23,15 +23,15 @@ use crate::secret::Sealed;
 
 /// The resource name of the CA in audit records.
 pub const RESOURCE: &str = "ca";
-/// The most lagging principals and tokens that a refusal names.
+/// When principals or tokens block a rotation step, the refusal lists at most this many of them by name.
 const NAMED_MAX: usize = 3;
 
 /// The CA's state, except for the certificates and the issuing key, which are in `Cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ca {
-    /// The key of the active root, under which certificates are issued. Without this key, the issuing CA cannot renew
-    /// itself.
+    /// The key of the active root, which is the root under which certificates are issued. Without this key, the
+    /// registry cannot renew the issuing CA automatically.
     pub root_key: Option<Sealed>,
     pub rotation: Option<Rotation>,
     /// When the bundle of trusted roots last changed. A watch that began earlier has outdated roots.
@@ -102,13 +102,13 @@ pub struct Renew {
     pub root_key: Option<Sealed>,
 }
 
-/// The conditions under which a rotation may take its next step. The step would lock out any principal that has not
-/// caught up with the current stage.
+/// The conditions under which a rotation may take its next step. They protect principals that do not yet use the
+/// current stage's roots and issuing CA, because the step would lock those principals out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
-    /// The minimum duration of a stage. Several processes may share a principal, and the first process to catch up
-    /// confirms the stage for all of them. This delay gives the other processes time to catch up too.
+    /// The minimum duration of a stage. Several processes may share a principal, and the principal counts as confirmed
+    /// as soon as one of them has caught up with the stage. This delay gives the other processes time to catch up too.
     pub settle_ms: u64,
     pub force: bool,
 }

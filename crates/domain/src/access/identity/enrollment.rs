@@ -1,9 +1,9 @@
 //! An enrollment token is a reusable join token. Any number of an application's replicas can use it until it is
 //! revoked.
 //!
-//! All replicas share one principal, which is created together with the token. Enrolling never changes that principal.
-//! The registry refuses a call if the caller's principal changed while the call was in progress, so a change would
-//! fail the calls of the other replicas.
+//! All replicas share one principal, which is created together with the token. Enrolling never changes that principal,
+//! because the registry refuses a call if the caller's principal changes during the call. If one replica's enrollment
+//! changed the principal, the other replicas' calls would fail.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,8 @@ pub struct EnrollmentToken {
     pub last_used: Option<Stamp>,
 }
 
-/// The requirements for an OIDC token that a replica must present in addition to the enrollment token.
+/// Requires a replica to present an OIDC token in addition to the enrollment token, and defines which OIDC tokens are
+/// accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OidcRule {
@@ -62,13 +63,13 @@ pub struct Create {
     pub roots: BTreeSet<Hash>,
 }
 
-/// Records that a replica enrolls.
+/// Records the enrollment of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Enroll {
     pub id: TokenId,
     pub secret_hash: Hash,
-    /// The subject of the OIDC token that the proposing node has verified.
+    /// The subject of the replica's OIDC token. The node that proposes this command has already verified that token.
     pub subject: Option<String>,
 }
 

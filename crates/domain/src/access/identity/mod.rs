@@ -39,7 +39,7 @@ pub struct Identities {
     pub people: OrdMap<String, sso::Person>,
     /// The creator of each open join token for a person or a service.
     pub invitations: OrdMap<TokenId, String>,
-    /// For each enrolled person and service, the creators of the join tokens that it enrolled with.
+    /// Maps each enrolled person or service to its inviters: the principals that created its join tokens.
     pub inviters: OrdMap<String, BTreeSet<String>>,
     /// Enrollment tokens by id. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
@@ -53,8 +53,8 @@ pub struct Identities {
     /// The identity provider's data for each single sign-on session. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub provider_sessions: OrdMap<SessionId, provider_session::ProviderSession>,
-    /// The principals that entered or confirmed each principal's present e-mail address. There is no entry for an
-    /// address that the provider sent. Not serialized while empty.
+    /// For each person, the principals that entered or confirmed the person's current e-mail address. A person whose
+    /// address came from the identity provider has no entry. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub email_setters: OrdMap<String, BTreeSet<String>>,
     /// When the provider withdrew each person's access. The next sign-in removes the entry. Not serialized while empty.
@@ -170,14 +170,17 @@ impl Command {
     }
 }
 
-/// Whether a principal enrolled with a join token, and so is neither an API token nor a single sign-on user. Only an
-/// enrolled admin still has access when all API tokens have expired and the identity provider is down.
+/// Whether a principal is enrolled, which means that it joined with a join token. API tokens and single sign-on users
+/// are not enrolled.
+///
+/// The difference matters when all API tokens have expired and the identity provider is down: only enrolled admins
+/// then still have access.
 pub fn is_enrolled(state: &State, principal: &str) -> bool {
     !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
 }
 
-/// The principals that created the API token or the join tokens of `principal`, directly or through other principals.
-/// Any of them could have kept a token's secret, and could use it to act as `principal`.
+/// The principals that created the API token or the join tokens of `principal`, plus their own creators, recursively.
+/// Any of these creators could have kept a token's secret, and could use that secret to act as `principal`.
 ///
 /// Join tokens from before cluster version 10 have no recorded creator.
 pub fn creators<'a>(state: &'a State, principal: &str) -> BTreeSet<&'a str> {

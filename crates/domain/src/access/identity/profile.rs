@@ -12,8 +12,8 @@ use crate::machine::state::{Change, State};
 
 /// The longest name or address.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The most former addresses that are stored per principal. At the limit, no more are added. A person therefore cannot
-/// push an old address out of the list by changing their address many times.
+/// The maximum number of former addresses stored per principal. A full list accepts no more addresses, so a person
+/// cannot push an old address out of the list by changing their address many times.
 const FORMER_EMAILS_MAX: usize = 16;
 
 /// A person's name and e-mail address. Neither grants any rights, because a person may be able to choose both.
@@ -35,7 +35,7 @@ impl fmt::Display for Profile {
     }
 }
 
-/// An admin's change to a profile. An empty field keeps its value.
+/// An admin's change to a profile. If a field is empty, the stored value is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -57,7 +57,7 @@ pub fn short_id(id: &str) -> &str {
     rest.map_or(id, |(_, short)| short)
 }
 
-/// Whether an id, with or without its cluster, is a person's.
+/// Whether an id belongs to a person. Accepts both a full id and the short form that [`short_id`] returns.
 pub fn is_person(id: &str) -> bool {
     matches!(short_id(id).split_once('/'), Some(("person" | "sso", _)))
 }
@@ -153,7 +153,7 @@ fn note_setter(state: &mut State, actor: &str, order: &Update) -> bool {
     known.email_setters.get_mut(id).is_some_and(|setters| setters.insert(setter))
 }
 
-/// Stores a profile. An empty field keeps its old value.
+/// Stores a profile. If a field of `given` is empty, the stored value is kept.
 pub(super) fn store(state: &mut State, id: &str, given: Profile) -> Change {
     let before = state.identities.profiles.get(id).cloned().unwrap_or_default();
     let or = |given: String, before: &str| {

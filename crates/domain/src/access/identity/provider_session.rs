@@ -19,12 +19,13 @@ pub struct ProviderSession {
     pub sid: Option<Hash>,
     /// When the first ID token was issued, in seconds by the provider's clock.
     pub issued_s: u64,
-    /// Without a refresh token, the session cannot be checked with the provider again.
+    /// The encrypted refresh token. Without it, the registry cannot ask the provider whether the person still has
+    /// access.
     pub refresh_token: Option<Sealed>,
-    /// When the provider last confirmed the person.
+    /// When the provider last confirmed that the person has access.
     pub confirmed: Stamp,
     /// Whether the UserInfo response listed groups at sign-in.
-    /// If so, a later response without groups means "no groups".
+    /// If it did, and a later response omits the groups, the person is treated as belonging to no group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub groups_in_user_info: bool,
 }
@@ -37,8 +38,8 @@ pub struct Withdraw {
     pub principal: String,
     pub sessions: Vec<SessionId>,
     pub why: String,
-    /// Whether the person has lost access and was not merely signed out. If so, every approval that the person gave
-    /// expires, unless it has already been used.
+    /// True if the person has lost access, false if the person was only signed out. Losing access also expires the
+    /// unused approvals that the person gave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
 }
@@ -67,7 +68,8 @@ pub fn aad(id: &SessionId) -> String {
     format!("session/{id}/refresh-token")
 }
 
-/// The sessions that have a refresh token, and that the provider has not confirmed for `interval_ms`.
+/// The open sessions that are due for a refresh. A session is due if it has a refresh token and the provider last
+/// confirmed it at least `interval_ms` ago.
 pub fn due(
     state: &State,
     interval_ms: u64,
@@ -108,7 +110,7 @@ impl Logout {
 }
 
 impl Withdraw {
-    /// Ends every session that a person has in this State.
+    /// Builds the command that ends all of a person's sessions in `state`.
     pub fn all(state: &State, principal: &str, why: String, is_refused: bool) -> Withdraw {
         let own = state.identities.sessions.iter().filter(|(_, known)| known.principal == principal);
         Withdraw {

@@ -8,7 +8,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
 pub const LINK_TTL_MS_MAX: u64 = 15 * 60_000;
-/// The most sessions and links that one person may have. Creating another ends the oldest.
+/// The maximum number of sessions and links per person. At the limit, a new session or link replaces the least
+/// recently used one.
 pub const PER_PERSON_MAX: usize = 32;
 /// A session's use is recorded at most this many times per idle timeout.
 const TOUCHES_PER_IDLE: u64 = 6;
@@ -19,7 +20,7 @@ pub enum Kind {
     /// A sign-in link, which can only start a browser session.
     Link,
     Browser,
-    /// The certificate of a person who used single sign-on. It has no idle limit.
+    /// The certificate of a person who used single sign-on. This kind of session has no idle limit.
     Certificate,
 }
 
@@ -45,7 +46,8 @@ pub struct Session {
     /// The session that created the sign-in link. The link passes this field on to the browser session that it starts.
     /// When the parent ends, the link and the browser session end too.
     pub parent: Option<SessionId>,
-    /// When the identity provider confirmed the person. None if an enrolled certificate created the link.
+    /// When the person signed in at the identity provider. `None` if the person did not use single sign-on, but
+    /// created the sign-in link with an enrolled certificate.
     pub signed_in: Option<Stamp>,
     pub created: Stamp,
     pub expires: Stamp,
@@ -60,8 +62,8 @@ impl Session {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }
 
-    /// Whether the session is idle on every node. A use before `touch_due` is not recorded in State, so this assumes
-    /// that the session was used at that time.
+    /// Whether the session has reached its idle limit on every node. Nodes do not record a use in State until the time
+    /// that `touch_due` returns. To be safe, this function assumes that some node saw a use at that time.
     pub fn is_idle_everywhere(&self, now: Stamp) -> bool {
         self.is_idle(self.touch_due(), now)
     }
@@ -190,8 +192,8 @@ pub(super) fn exists(state: &State, secret_hash: &Hash) -> bool {
     state.identities.sessions.contains_key(&id_of(secret_hash))
 }
 
-/// Stores a session and removes all ended sessions. If the person has too many sessions, this also removes the least
-/// recently used.
+/// Stores a session and removes all ended sessions. If the person has too many sessions, this also removes the
+/// person's least recently used sessions.
 pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     if exists(state, &session.secret_hash) {
         return Change::none();
@@ -214,8 +216,8 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     change
 }
 
-/// Records a use of a session. The idle limit is checked by the proposing node, not here. State may lack the uses that
-/// happened while there was no quorum, and only that node knows of them.
+/// Records a use of a session. The proposing node checks the idle limit, and this function does not. Uses cannot be
+/// recorded while there is no quorum, so the proposing node may know of uses that are missing from State.
 pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {

@@ -13,7 +13,7 @@ use crate::machine::audit_summary::summarize;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 
-/// The most bytes of a user name that go into the principal's name.
+/// A user name is truncated to this many bytes before it becomes part of the principal's name.
 const NAME_BYTES_MAX: usize = 40;
 
 /// A person, as the identity provider described them at their last sign-in.
@@ -22,7 +22,7 @@ const NAME_BYTES_MAX: usize = 40;
 pub struct Person {
     /// See [`subject`].
     pub subject: Hash,
-    /// Sorted.
+    /// The person's groups at the identity provider, sorted.
     pub groups: Vec<String>,
 }
 

@@ -17,7 +17,7 @@ pub const TTL_MS_DEFAULT: u64 = 90 * DAY_MS;
 pub const TTL_MS_MAX: u64 = 365 * DAY_MS;
 /// How long a token stays listed after it has expired.
 const KEPT_MS: u64 = 30 * DAY_MS;
-/// The most tokens that are stored.
+/// The maximum number of API tokens that the registry stores.
 pub const TOKENS_MAX: usize = 10_000;
 
 /// An API token.
@@ -26,7 +26,7 @@ pub const TOKENS_MAX: usize = 10_000;
 pub struct ApiToken {
     pub name: Name,
     pub secret_hash: Hash,
-    /// The principal that created it.
+    /// The principal that created the token.
     pub creator: String,
     pub expires: Stamp,
 }

@@ -24,11 +24,11 @@ use crate::machine::state::{Change, State};
 pub const PENDING_MS: u64 = 24 * 3_600_000;
 /// How long the requester has to use an approval.
 pub const APPROVED_MS: u64 = 3_600_000;
-/// The most open approvals of one requester.
+/// The maximum number of open approvals per requester.
 pub const OPEN_PER_REQUESTER_MAX: usize = 20;
-/// The most open approvals in the cluster.
+/// The maximum number of open approvals in the cluster.
 pub const OPEN_MAX: usize = 200;
-/// The most ended approvals that stay in State. The audit log keeps all of them.
+/// How many ended (rejected, used or expired) approvals stay in State. The audit log keeps every approval.
 pub const ENDED_MAX: usize = 100;
 
 /// A request that needs approval.
@@ -48,8 +48,8 @@ pub struct Request {
     pub tenant: Option<TenantId>,
     /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// The affected tenants. Policies about approvers are evaluated against this list. If several tenants look the
-    /// same to the policies, only one of those tenants is listed.
+    /// The affected tenants. Policies that restrict who may approve are evaluated against this list. If the policies
+    /// cannot tell several tenants apart, only one of those tenants is listed.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
@@ -122,7 +122,7 @@ impl Approval {
     }
 }
 
-/// An order to approve or reject.
+/// A command that approves or rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Decide {

@@ -5,19 +5,22 @@ use crate::access::role::Role;
 use crate::ids::{Stamp, TokenId};
 use crate::machine::state::State;
 
-/// How long an admin who was recovered with the root key may change policies, even if the policies forbid that.
+/// After an admin regains access with the root key, the admin may change policies for this long, even if the policies
+/// forbid it.
 pub const RECOVERY_MS: u64 = 3_600_000;
 
-/// Whether policies exist and this join token recovers an admin. A node creates a join token for a person only when
-/// someone presents the root key. So a person's token is a recovery token if its creator is a node.
+/// Whether policies exist and this join token is a recovery token, with which an admin regains access.
+///
+/// A recovery token is recognized by its creator, which is a node. A node creates a join token for a person only when
+/// someone presents the root key.
 pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
     let creator = state.identities.invitations.get(id);
     let creator = creator.and_then(|creator| state.principals.get(creator));
     state.policies.are_in_force() && creator.is_some_and(|known| known.role == Role::Node)
 }
 
-/// Whether this principal may read and change policies even if the policies forbid that. This is true of the cluster's
-/// only enrolled admin, and of an admin who was recovered with the root key within `RECOVERY_MS`.
+/// Whether this principal may read and change policies even if the policies forbid it. This is true if the principal
+/// is the cluster's only enrolled admin, or regained access with the root key less than `RECOVERY_MS` ago.
 pub fn is_last_resort(state: &State, principal: &str, now: Stamp) -> bool {
     let admins = state.principals.values().filter(|known| known.role == Role::Admin && !known.revoked);
     let mut admins = admins.filter(|known| identity::is_enrolled(state, &known.id));

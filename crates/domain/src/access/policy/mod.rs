@@ -21,11 +21,11 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most policies in a cluster.
+/// The maximum number of policies in a cluster.
 pub const POLICIES_MAX: usize = 200;
-/// The longest policy.
+/// The maximum size of one policy.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The limit on the total size of all policies. Each node parses them again after a change.
+/// The limit on the total size of all policies. Each node parses all policies again whenever one of them changes.
 pub const TOTAL_BYTES_MAX: usize = 256 << 10;
 
 /// The policies and approvals in State.
@@ -41,7 +41,7 @@ pub struct Policies {
     /// audit records.
     pub deleted: OrdMap<TenantId, Resource>,
     pub approvals: OrdMap<ApprovalId, Arc<Approval>>,
-    /// When each admin was last recovered with the root key.
+    /// When each admin last regained access with the root key.
     pub recovered: OrdMap<String, Stamp>,
 }
 

@@ -9,7 +9,7 @@ use crate::ids::TenantId;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 
-/// A tenant as policies see it. An empty slug means the fleet.
+/// The attributes of one tenant. If the slug is empty, the resource is the whole fleet instead of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Resource {

@@ -21,7 +21,8 @@ pub const DAYS: &str = "audit/postgres";
 pub const MEMBERS: &str = "audit/members";
 /// Replaces the tenant id in the names of parts that have no tenant.
 pub const SERVER: &str = "server";
-/// The length of an object's tag, which is the registry's HMAC-SHA-256 of its name and content.
+/// The length of an object's tag. The tag is an HMAC-SHA-256 that the registry computes over the object's name and
+/// content.
 pub const TAG_BYTES: usize = 32;
 
 /// The name of a day's subfolder in [`DAYS`]. These names sort by time.
@@ -30,8 +31,8 @@ pub fn day(at: Stamp) -> String {
     format!("{year:04}-{month:02}-{day:02}")
 }
 
-/// The name of the object that records a member's segment number `entry`. The object holds the segment without its
-/// parts.
+/// The object name for one of a member's segments. `entry` is the segment's number. The object holds the segment
+/// without its parts, which are stored as separate objects.
 pub fn entry(member: &Name, entry: u64) -> String {
     format!("{MEMBERS}/{member}/{entry:012}.v1")
 }

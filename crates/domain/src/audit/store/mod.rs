@@ -30,7 +30,8 @@ pub const RESOURCE: &str = "audit";
 pub struct AuditStore {
     /// The backup stores that have been the fleet's audit store. The last one is in use.
     pub used: Vec<UsedStore>,
-    /// Each member's last stored segment, up to a minute out of date. The entry stays after the member is removed.
+    /// Each member's last stored segment. An entry can be up to a minute out of date, and stays after its member is
+    /// removed.
     pub members: OrdMap<Name, MemberHead>,
     /// The last break in each member's chain.
     pub breaks: OrdMap<Name, Break>,
@@ -105,7 +106,8 @@ impl Position {
     }
 }
 
-/// The commands with which the leader updates the audit store's state. They never move a head or a position back.
+/// The commands with which the leader updates the audit store's state. They never move a [`MemberHead`] or the
+/// forwarded [`Position`] backwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
@@ -229,8 +231,8 @@ impl Order {
     }
 }
 
-/// Chooses the fleet's audit store, which is the store that `setting` names. If `setting` is empty, this returns the
-/// store in use, or else the oldest store that is not a copy of another store.
+/// Chooses the fleet's audit store. If `setting` names a store, that store is chosen. If `setting` is empty, the store
+/// in use is kept. If no store is in use, this picks the oldest store that is not a copy of another store.
 pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
     let mut stores = state.backup_stores.values();
     if !setting.is_empty() {

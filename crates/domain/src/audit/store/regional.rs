@@ -20,7 +20,7 @@ use crate::values::Name;
 pub struct Regions {
     /// Each region's assignments, oldest first. Before its first assignment, a region used the fleet's store.
     pub assignments: OrdMap<Name, Vec<Assignment>>,
-    /// The assigned stores that the leader has begun to write to.
+    /// The regional stores that the leader has begun to write to.
     pub used: Vec<UsedStore>,
 }
 
@@ -28,7 +28,7 @@ pub struct Regions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Assignment {
-    /// `None`: the fleet's store.
+    /// `None` means that the region uses the fleet's store.
     pub store: Option<UsedStore>,
     pub since: Stamp,
 }
@@ -77,7 +77,7 @@ pub(super) fn clear(state: &mut State, at: Stamp, region: &Name) -> Result<(), R
     Ok(())
 }
 
-/// Each region that has a store of its own now, and that store.
+/// The regions that currently have their own audit store, each paired with its store.
 pub fn present(state: &State) -> impl Iterator<Item = (&Name, &UsedStore)> {
     let regions = state.audit_regions.assignments.keys();
     regions.filter_map(|region| Some((region, state.audit_regions.own(region)?)))

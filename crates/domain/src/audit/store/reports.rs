@@ -1,4 +1,4 @@
-//! Tracks members' reports about auditing, and lists the records that a search cannot see.
+//! Tracks the reports that members send about their audit logging, and explains which records a search will miss.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it records what happens in PostgreSQL.
 pub const CAPABILITY: &str = "audit_log";
-/// The audit action and the report kind for a use of `reeve-agent psql`.
+/// Marks a use of `reeve-agent psql`. The same string serves as the audit record's action and as the report's kind.
 pub const EMERGENCY_ACCESS: &str = "EMERGENCY ACCESS";
 /// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;
-/// The most members that one caveat names.
+/// The maximum number of members that one caveat lists by name. See [`not_searched`].
 const NAMED_MAX: usize = 5;
 
 /// A member's last report.
@@ -26,7 +26,8 @@ pub struct Report {
     pub gaps: Vec<String>,
     /// The last person who opened psql as superuser within the past hour.
     pub emergency_access: Option<String>,
-    /// Set while the member has segments waiting. None of its segments has been stored since this time.
+    /// Set while the member has segments that wait to be stored. No segment of this member has been stored since this
+    /// time.
     pub stalled_since: Option<Stamp>,
     /// The member has more segments waiting than it was able to send.
     pub has_backlog: bool,
@@ -49,7 +50,7 @@ impl Reports {
     }
 }
 
-/// Each member, and whether a hosting provider controls its server's log.
+/// Lists all members. The flag is true if the member's server log is controlled by a hosting provider.
 pub(crate) fn members(state: &State) -> impl Iterator<Item = (&Member, bool)> {
     state.groups.values().flat_map(move |group| {
         let is_providers = features::lacks(state, &group.name, Feature::AuditLog);

@@ -89,8 +89,8 @@ impl Event {
         (self.time, self.id.clone())
     }
 
-    /// The event's actor. The caller of a sign-in has no identity yet, so for a sign-in this returns the person who
-    /// signed in.
+    /// The principal that caused the event, which is normally `actor`. A caller who is signing in has no identity yet,
+    /// so for a sign-in the principal is taken from `resource` instead.
     fn principal(&self) -> &str {
         let signed_in = self.session_owner().filter(|_| self.action == "session.sign_in");
         signed_in.unwrap_or(&self.actor)
@@ -217,8 +217,10 @@ impl Filter {
     }
 }
 
-/// Collects one page of the newest matching events whose keys are below `before`. Each source of events offers them
-/// newest first, until the page needs no more or the source runs out of time.
+/// Collects one page of the newest matching events whose keys are below `before`.
+///
+/// Each source passes its events to [`Hits::offer`], newest first. A source stops when older events can no longer be
+/// on the page, or when the source runs out of time.
 #[derive(Clone, Debug)]
 pub struct Hits {
     filter: Filter,
@@ -237,7 +239,8 @@ impl Hits {
         Hits { filter, profiles: OrdMap::new(), since, before, size, events: BTreeMap::new(), floor: None }
     }
 
-    /// Sets the principals that match the filter's `person`, and the profiles from which events get people's names.
+    /// Sets the principals that match the filter's `person`. Also sets the profiles that are used to add people's
+    /// names to events.
     pub fn set_people(&mut self, principals: BTreeSet<String>, profiles: OrdMap<String, Profile>) {
         self.filter.principals = principals;
         self.profiles = profiles;
@@ -269,8 +272,8 @@ impl Hits {
         *key > start_of(self.since) && self.floor.iter().chain(oldest).all(|bound| key > bound)
     }
 
-    /// Ends the page at `key`, because a source stopped there. Returns false, and does nothing, if the next page would
-    /// then be the same as this one.
+    /// Ends the page at `key`, because a source stopped reading there. If `key` is not below `before`, the next page
+    /// would just repeat this page. In that case, this does nothing and returns false.
     pub fn stop_at(&mut self, key: Key) -> bool {
         let advances = key < self.before;
         if advances {

@@ -1,4 +1,4 @@
-//! Decides which tenants a member may report on, and finds their slugs.
+//! Decides for which tenants a member may send audit records, and finds those tenants' slugs.
 
 use crate::backup::deleted;
 use crate::ids::TenantId;
@@ -33,7 +33,7 @@ pub fn may_report(state: &State, member: &Name, tenant: &TenantId) -> bool {
     groups.any(|name| *name == group.name) || operations.any(|o| o.tenant == *tenant && ran_here(o))
 }
 
-/// The slug of an existing or deleted tenant, while State remembers it.
+/// The slug of an existing or deleted tenant. `None` if State has no record of the slug.
 pub fn slug<'a>(state: &'a State, tenant: &TenantId) -> Option<&'a str> {
     let known = deleted::slug_of(state, tenant).ok();
     let known = known.or_else(|| state.erasures.get(tenant)?.slug.as_ref());

@@ -13,7 +13,8 @@ use crate::machine::state::State;
 use crate::values::Name;
 
 pub(super) const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=90 * DAY_MS;
-/// The interval after a problem or a failure. It is short so that an alert resolves soon after the repair.
+/// The longest wait before the next verification if the last one failed or found a problem. The wait is short so that
+/// the alert resolves soon after a repair.
 const RETRY_MS: u64 = 3_600_000;
 
 /// The settings and the latest results of verification.
@@ -135,7 +136,8 @@ pub fn unverified(state: &State, now: Stamp) -> Option<String> {
     known.error.clone().or(late)
 }
 
-/// The time since the last attempt, or else since the first store was added. `None` before the first checkpoint.
+/// The time since the last attempt. Before the first attempt, it is the time since the first backup store was added.
+/// Returns `None` until the first checkpoint has been written.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     if state.cluster.version < version::RELEASE_0_3 || state.checkpoints.last.is_none() {
         return None;

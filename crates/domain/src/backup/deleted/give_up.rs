@@ -1,4 +1,5 @@
-//! Deletes a tenant whose group is lost, so that its slug and other claims can be used again. No agent takes part.
+//! Gives up a tenant, which means deleting a tenant whose group is lost. This frees the tenant's slug and other claims
+//! for reuse. Only the registry's state changes: no agent runs a step.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,7 @@ pub(crate) fn give_up(state: &mut State, at: Stamp, actor: &str, order: GiveUp) 
         return Err(tenant.wrong_state(&next));
     }
     if whole_server::tenants(state, group).any(|id| *id == tenant.id) {
+        // The message means that the group's whole server is being recovered, including this tenant's database.
         return Err(tenant.wrong_state("its group is being recovered with it; wait for that"));
     }
     operation::abandon(state, at, "its tenant was given up", |o| o.tenant == tenant.id);

@@ -1,4 +1,5 @@
-//! Decides which steps write and read deletion markers, and deletes a tenant that a recovery has found to be deleted.
+//! Decides which steps write and read deletion markers. Also removes a tenant from the registry if a recovery
+//! discovers that the tenant was already deleted.
 //!
 //! An agent leaves a marker in the backup store when it deletes or erases a tenant. A registry that was restored from
 //! an older backup still lists that tenant as active. The marker keeps a recovery from bringing the tenant back.
@@ -42,7 +43,8 @@ pub(crate) fn last_seen(state: &State, tenant: &Tenant) -> Option<Stamp> {
     last.filter(|last| *last >= tenant.created)
 }
 
-/// A marker that is older than this time is outdated, because the tenant was restored or reclaimed after the deletion.
+/// Returns the time before which a marker is outdated. The tenant is known to have existed at this time, so an older
+/// marker means that the tenant was deleted and later restored or reclaimed.
 pub fn outdated_before(state: &State, tenant: &Tenant) -> Stamp {
     last_seen(state, tenant).unwrap_or(tenant.created)
 }
@@ -57,7 +59,8 @@ pub(crate) fn is_confirmed(state: &State, operation: &Operation, from: &Name) ->
     is_deleted && operation.status == Status::Undone && state.cluster.version >= RELEASE_0_4
 }
 
-/// Repeats in the registry a deletion that the registry's backup lacked.
+/// Deletes the tenant from the registry again. The first deletion was lost when the registry was restored from an
+/// older backup.
 pub(crate) fn delete_again(state: &mut State, at: Stamp, tenant: &TenantId, is_erased: bool) {
     deleted::remember_status(state, tenant);
     state.remove_tenant(tenant, at);

@@ -23,7 +23,7 @@ use crate::secret::Sealed;
 use crate::tenant::{self, Class, Create, Delete, Setting, Tenant};
 use crate::values::{Cidr, Claim, Name, Slug};
 
-/// A deleted tenant that still has backups, or that a WAL archive still holds.
+/// A deleted tenant whose data still exists in backups or in a WAL archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeletedTenant {
@@ -160,15 +160,17 @@ pub(crate) fn remember_status(state: &mut State, id: &TenantId) {
         return;
     };
     let was_suspended = tenant.status == tenant::Status::Suspended;
-    // Only an undelete uses this status, and an undelete needs a backup store. So record nothing if there is no
-    // store. Such a cluster may even be at a version that has no backup catalogs.
+    // Record nothing if the cluster has no backup store. Only an undelete reads this status, and an undelete needs a
+    // store. Also, a cluster without a store may be at a version that has no backup catalogs.
     if !state.backup_stores.is_empty() {
         super::edit(state, id, |catalog| catalog.was_suspended = was_suspended);
     }
 }
 
-/// Records a deleted tenant just before it is removed from State. The deletion also dropped the replaced databases on
-/// the tenant's group, so they are removed from the catalog.
+/// Records a deleted tenant just before it is removed from State.
+///
+/// Also removes the catalog's entries for the tenant's replaced databases on its current group, because the deletion
+/// has dropped those databases.
 pub(crate) fn remember(state: &mut State, at: Stamp, tenant: &Tenant) {
     let Ok(profile) = Profile::of(state, &tenant.id) else {
         return;

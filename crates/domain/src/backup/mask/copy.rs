@@ -121,12 +121,14 @@ fn go_live(state: &mut State, at: Stamp, tenant: &Tenant, order: &SetExpiry) -> 
         copy.expires = None;
     }
     crate::stream::cdc::follow_channel(state, &tenant.id);
-    // Raise the tenant's revision, because clients' caches accept a changed resolution only with a higher revision.
+    // Raise the tenant's revision. A client replaces its cached entry for the tenant only if the revision is higher.
     state.edit_tenant(&tenant.id, at, |_| Ok(()))
 }
 
-/// Cancels every copy's expiry after the registry was restored. An operator may have cancelled an expiry after the
-/// registry's backup was taken. The restored state would lack that change, and the copy would be deleted by mistake.
+/// Cancels the expiry of every copy. This runs after the registry is restored from a backup.
+///
+/// An operator may have cancelled a copy's expiry after that backup was taken. The restored state would lack the
+/// cancellation, and the copy would be deleted by mistake.
 pub(crate) fn keep_all(state: &mut State) {
     let copies = std::mem::take(&mut state.masks.copies).into_iter();
     let kept = copies.map(|(id, copy)| (id, TenantCopy { expires: None, ..copy }));

@@ -1,7 +1,7 @@
 //! Masked copies and exports, and copies that expire.
 //!
-//! Only agents can read a tenant's database, so they check the masking rules against its columns. The registry just
-//! passes the rules on.
+//! The agent checks the masking rules against the database's columns, because only agents can read a tenant's
+//! database. The registry just passes the rules on.
 
 pub mod copy;
 pub mod rules;
@@ -25,8 +25,11 @@ pub const CAPABILITY: &str = "mask";
 pub struct Masks {
     /// The tenants that were made as copies of others.
     pub copies: OrdMap<TenantId, copy::TenantCopy>,
-    /// The masking keys that callers supplied. Each key is removed when its operation ends. The key is not stored in
-    /// the operation, because a rotation of the root key could not re-encrypt it once the operation is archived.
+    /// The masking keys that callers supplied, encrypted with the root key. Each masking key is removed when its
+    /// operation ends.
+    ///
+    /// The masking key is not stored in the operation itself. Ended operations are archived, and a rotation of the
+    /// root key cannot re-encrypt anything in an archived operation.
     pub keys: OrdMap<OperationId, Sealed>,
 }
 

@@ -1,6 +1,7 @@
 //! Decides where and when the registry backs itself up by default, and which of those backups are kept.
 //!
-//! State does not list these backups. Each node lists the store instead, so the node reports only backups that exist.
+//! State has no record of these backups. Each node finds them by listing the objects in the store, so a node reports
+//! only backups that really exist.
 
 mod urgency;
 
@@ -11,21 +12,21 @@ use crate::machine::state::State;
 
 /// The folder in a backup store that holds the registry's backups.
 pub const FOLDER: &str = "registry";
-/// The longest time that a backup is kept, provided that a newer one exists. The last hour is a margin for the
-/// deletion. An erasure's receipt states this time.
+/// The longest time that a backup is kept, provided that a newer backup exists. It includes one extra hour in which to
+/// delete the backup. The receipt for a tenant's erasure quotes this duration.
 pub const KEPT_MS: u64 = HOURLY_FOR_MS + HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 const HOURLY_FOR_MS: u64 = 48 * HOUR_MS;
 /// How many of the newest backups are kept in addition to the hourly ones.
 const NEWEST_KEPT: usize = 5;
-/// The shortest pause between two backups. All changes during the pause share the next backup.
+/// The shortest pause between two backups. The next backup covers all changes that were made during the pause.
 const PAUSE_MIN_MS: u64 = 8_000;
 /// The pause after a backup is this many times as long as the backup took.
 const PAUSE_FACTOR: u64 = 5;
 const RETRY_MAX_MS: u64 = 60_000;
 /// A backup is overdue once a change has waited this long. The alert `RegistryBackupStale` has the same limit.
 const WAIT_MAX_MS: u64 = 2 * HOUR_MS;
-/// The same limit for a store that holds no backup.
+/// Replaces `WAIT_MAX_MS` for a store that holds no backup yet.
 const FIRST_WAIT_MAX_MS: u64 = 60_000;
 
 /// The newest complete backup in a store.
@@ -41,11 +42,12 @@ pub struct Observation {
     /// False until the node has listed the store.
     pub is_listed: bool,
     pub newest: Option<Newest>,
-    /// Since when the registry has had a change that `newest` lacks.
+    /// The time of the registry's oldest change that is missing from `newest`.
     waiting_since: Option<Stamp>,
 }
 
-/// The stores that get the registry's backups: the first store that was added and may hold them, and then its copy.
+/// The stores that get the registry's backups. The first is the oldest store that is allowed to hold them. The second
+/// is that store's copy, if the copy is allowed to hold them too.
 pub fn stores(state: &State) -> Vec<&Store> {
     // Before this version, the leader may be a node that takes no such backups.
     if state.cluster.version < RELEASE_0_4 {
@@ -89,7 +91,8 @@ pub fn retry_ms(failures: u32, took_ms: u64) -> u64 {
 
 /// Whether to keep the backup at position `nth` of `taken`, which lists the times of all backups, newest first.
 ///
-/// The newest backup is always kept. Of each hour, the first backup is kept, so later backups never displace it.
+/// The newest backup is always kept. The hourly backup is the first backup of its hour, so a later backup in the same
+/// hour never displaces it.
 pub fn is_kept(taken: &[Stamp], nth: usize, now: Stamp) -> bool {
     let Some(own) = taken.get(nth) else {
         return false;
@@ -102,8 +105,8 @@ impl Observation {
     /// Records the result of listing the store while the registry is at `revision`.
     pub fn listed(&mut self, newest: Option<Newest>, revision: Revision) {
         if self.newest != newest {
-            // The first change after the backup has an unknown time. Assume the earliest possible time, so that a
-            // restart of the node cannot hide an old backup.
+            // The node does not know when the first change after the backup happened, so it assumes the time of the
+            // backup. If it assumed the current time, restarting the node would make an overdue backup look fresh.
             self.waiting_since = newest.filter(|one| one.revision < revision).map(|one| one.taken);
         }
         (self.is_listed, self.newest) = (true, newest);
@@ -116,7 +119,7 @@ impl Observation {
         }
     }
 
-    /// How long the oldest change that is in no backup has waited.
+    /// How long the oldest unsaved change has been waiting for a backup.
     pub fn waited_ms(&self, now: Stamp) -> u64 {
         self.waiting_since.map_or(0, |since| now.millis_since(since))
     }

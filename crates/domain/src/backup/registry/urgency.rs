@@ -1,7 +1,8 @@
-//! Finds the changes that a recovery needs, and that therefore should not wait for the hourly backup.
+//! Finds urgent changes to State. A change is urgent if a recovery would need it, so it should not wait for the
+//! registry's hourly backup.
 //!
-//! This file lists only what can wait. A new field of State is urgent until it is listed here, so an omission causes
-//! extra backups and loses nothing.
+//! This file lists only the fields that are not urgent. A new field of State counts as urgent until it is listed here,
+//! so forgetting to list a field causes extra backups but loses no data.
 
 use imbl::ordmap::DiffItem;
 
@@ -24,7 +25,8 @@ pub(super) fn has_urgent_change(before: &State, after: &State) -> bool {
     tenant_changed || catalog_changed || archives(before) != archives(after) || rest(before) != rest(after)
 }
 
-/// Ignores the lock that each routine operation takes, and the result of the login probe.
+/// Whether a tenant has changed in an urgent way. The comparison ignores the result of the login probe, and the lock
+/// that each routine operation takes on the tenant.
 fn tenants_differ(old: &Tenant, new: &Tenant) -> bool {
     let mut new = new.clone();
     (new.updated, new.modified) = (old.updated, old.modified);
@@ -33,7 +35,8 @@ fn tenants_differ(old: &Tenant, new: &Tenant) -> bool {
     new != *old
 }
 
-/// Ignores scheduled backups, except a tenant's first one. A large fleet takes scheduled backups all day.
+/// Whether a catalog has changed in an urgent way. Scheduled backups are not urgent, because a large fleet takes them
+/// all day. The exception is a tenant's first backup.
 fn catalogs_differ(old: &Catalog, new: &Catalog) -> bool {
     old.policy != new.policy
         || old.deleted != new.deleted
@@ -45,12 +48,14 @@ fn last_unscheduled(catalog: &Catalog) -> Option<&BackupRef> {
     catalog.backups.iter().rfind(|backup| backup.kind != Kind::Scheduled).map(|backup| &backup.at)
 }
 
-/// Each WAL archive, and the number of its restorable ranges. The growth of a range can wait.
+/// Each WAL archive, and the number of its restorable ranges. Only the number is compared, because it is not urgent
+/// when an existing range grows.
 fn archives(state: &State) -> Vec<(&ArchiveRef, usize)> {
     state.wal_archives.values().flatten().map(|archive| (&archive.at, archive.ranges().len())).collect()
 }
 
-/// State without the parts that can wait, and without the parts that the functions above compare.
+/// A copy of State with two kinds of fields cleared: fields that are not urgent, and fields that the functions above
+/// compare.
 fn rest(state: &State) -> State {
     let mut rest = State {
         tenants: Default::default(),

@@ -1,4 +1,5 @@
-//! Differences between a loaded database and its source. They fail the load, unless the request accepts them.
+//! Differences between a loaded database and its source. A load fails if there are any, unless the request accepts
+//! them.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ pub const RESTORE_DIFFERS: &str = "RESTORE_DIFFERS";
 pub const CAPABILITY: &str = "accept_differences";
 /// The capability that an agent reports if it can accept differing definitions and still refuse differing rows.
 pub const DEFINITIONS_CAPABILITY: &str = "accept_definition_differences";
-/// How many differences an operation keeps.
+/// The maximum number of differences that an operation records.
 pub const KEPT_MAX: usize = 50;
 
 /// The differences that a request accepts.
@@ -24,12 +25,12 @@ pub enum Accept {
     Nothing,
     /// Differences in definitions, extensions and privileges. All rows and large objects must still arrive unchanged.
     Definitions,
-    /// Also rows and large objects that differ or are missing.
+    /// Everything that `Definitions` accepts, plus rows and large objects that differ or are missing.
     Everything,
 }
 
 impl Accept {
-    /// Accepting differing rows includes accepting differing definitions.
+    /// If `rows` is true, differences in definitions are accepted too, whatever `definitions` is.
     pub fn new(definitions: bool, rows: bool) -> Accept {
         match (definitions, rows) {
             (_, true) => Accept::Everything,
@@ -51,7 +52,7 @@ impl Accept {
     }
 }
 
-/// Releases before 0.4 stored a boolean, in which `true` accepted everything.
+/// The serialized form of [`Accept`]. Releases before 0.4 stored a boolean, where `true` meant `Accept::Everything`.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Stored {

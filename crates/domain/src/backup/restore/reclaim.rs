@@ -1,11 +1,11 @@
-//! Makes a database that the registry does not know a tenant again, under its old id.
+//! Reclaims a database that is unknown to the registry: the database becomes a tenant again, under its old id.
 //!
 //! ```text
 //! on a running server:       adopt_database ─► HBA rules ─► checks ─► activate
 //! in a lost group's archive: the steps of a tenant's recovery, on the target of that group's recovery
 //! ```
-//! An undone reclaim never drops the database that it found, and does not record the tenant as deleted. Agents would
-//! remove a deleted tenant's database.
+//! Undoing a reclaim never drops the database that was found. It does not record the tenant as deleted either, because
+//! agents would then remove the database.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,11 +34,13 @@ pub struct Reclaim {
     pub accept_differences: Accept,
 }
 
-/// The group from which a database is reclaimed, and the tenant's home region. `named` overrides the group.
+/// Finds the group from which to reclaim a database, and the tenant's home region. If `named` is set, that group is
+/// used.
 pub fn locate(state: &State, id: &TenantId, named: Option<&Name>) -> Result<(Name, Name), Refusal> {
     check_not_deleted(state, id)?;
     let lost = unknown_databases::archived_by(state, id);
-    // Accept an existing tenant, so that a repeated request gets its stored response. `start` refuses a new request.
+    // Do not fail if the tenant already exists: this may be a retry, which must get the stored response of the first
+    // request. If it is a new request, `start` refuses it.
     let placed = state.tenant(id).ok().map(|tenant| &tenant.placement.group);
     let Some(group) = named.or(unknown_databases::kept_on(state, id)).or(lost).or(placed) else {
         return Err(Refusal::TenantNotFound(format!("{id} among the unknown databases")));
@@ -103,7 +105,8 @@ fn check_not_deleted(state: &State, id: &TenantId) -> Result<(), Refusal> {
     Err(Refusal::WrongState { tenant: id.to_string(), state: status.to_owned(), next })
 }
 
-/// The recovery of a lost group. It gives the target group and the time for a database from the archive.
+/// The recovery plan of a lost group. A database that is reclaimed from the group's archive uses the plan's target
+/// group and recovery time.
 fn recovery_of(state: &State, lost: &Name) -> Result<Recovery, Refusal> {
     match evacuation::get(state, lost).map(|evacuation| &evacuation.plan) {
         Ok(Plan::Recover(recovery)) => Ok(recovery.clone()),
@@ -128,7 +131,8 @@ fn check_target(state: &State, create: &Create, name: &Name) -> Result<(), Refus
     if let Some(obstacle) = obstacle {
         return Err(Refusal::field("group", format!("group {name} {obstacle}")));
     }
-    // An agent without this step would not look for an erasure's marker, and would not protect the database.
+    // Support for `ListArchive` shows that the agent is new enough. An older agent would not check whether the tenant
+    // was erased, and would not protect the database.
     operation::check_supported(state, &group.primary, Goal::ListArchive)?;
     let members = state.replication.get(name).into_iter().flat_map(|r| r.regions.values());
     let mut regions = std::iter::once(&group.region).chain(members);
@@ -143,8 +147,11 @@ fn check_target(state: &State, create: &Create, name: &Name) -> Result<(), Refus
     }
 }
 
-/// Removes a tenant whose creation can no longer finish. The registry's backup may have been taken during the
-/// creation, although the creation then finished. Refuses any other existing tenant.
+/// Removes the tenant with this id if its creation is unfinished and cannot continue. Refuses if the tenant exists in
+/// any other state.
+///
+/// Such a tenant may really have a complete database: the registry may have been restored from a backup that was taken
+/// during the creation.
 fn replace_unfinished(state: &mut State, at: Stamp, id: &TenantId) -> Result<(), Refusal> {
     let Ok(tenant) = state.tenant(id) else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The operation that deletes expired backups, or drops expired replaced databases.
+//! The operation that deletes a tenant's expired backups. The same operation also drops replaced databases (old
+//! databases that are kept after a restore or a move) once they expire.
 //!
 //! The command that starts the operation also marks the backups or databases as being deleted, so that no later
 //! restore can use them.
@@ -16,7 +17,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most backups that one operation deletes.
+/// The maximum number of backups that one operation deletes.
 const AT_ONCE_MAX: usize = 100;
 
 /// Starts deleting a tenant's expired backups or replaced databases.
@@ -71,7 +72,8 @@ pub(crate) fn expired_backups<'a>(
         .into_iter()
         .filter(|(backup, reason)| reason.is_none() && Some(*backup) != spared)
         .map(|(backup, _)| &backup.at);
-    // While backups fail, the store is unlikely to accept a deletion either, so leave incomplete backups for later.
+    // If the tenant's last backup failed, the store is unlikely to accept a deletion either. In that case, leave the
+    // incomplete backups for later.
     let can_clean = catalog.backup_failure.is_none() || catalog.deleted.is_some();
     let incomplete = catalog.incomplete.iter().filter(|_| can_clean);
     expired.chain(incomplete).filter(|backup| !in_use.contains(&backup.id)).take(AT_ONCE_MAX).collect()

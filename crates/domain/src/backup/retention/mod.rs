@@ -17,16 +17,17 @@ pub enum KeptAs {
     Monthly,
     Weekly,
     Daily,
-    /// A move took the backup, and the tenant can still be moved back.
+    /// The backup was taken for a move, and the tenant can still be moved back.
     Move,
     /// The tenant's database is damaged, so later backups may be damaged too.
     Damage,
-    /// It is the last verified backup, or the tenant has no verified backup.
+    /// This is the tenant's last verified backup. If the tenant has no verified backup, this reason applies to all its
+    /// backups.
     Latest,
 }
 
 impl KeptAs {
-    /// Its name in the API.
+    /// The reason's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             KeptAs::Hold => "hold",
@@ -74,8 +75,8 @@ fn by_policy<'a>(catalog: &'a Catalog, policy: &Policy, now: Stamp) -> Vec<(&'a 
     let current = periods(now);
     let classes =
         [(KeptAs::Yearly, policy.yearly), (KeptAs::Monthly, policy.monthly), (KeptAs::Weekly, policy.weekly)];
-    // The first backup of a period is kept even if it is damaged, since a store can be repaired. The period's first
-    // verified backup is then kept as well.
+    // The first backup of each week, month or year is kept even if it is damaged, because someone may still repair
+    // the store. If that backup is damaged, the period's first verified backup is kept as well.
     let (mut previous, mut previous_verified) = (None, None);
     let reason = |backup: &'a Backup| {
         if backup.status == Status::Expiring {

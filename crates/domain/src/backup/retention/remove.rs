@@ -36,7 +36,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     expire.start(state, at, actor, start, false)
 }
 
-/// Finds the backup and checks that it may be deleted. A deletion that failed may be retried.
+/// Finds the backup and checks that it may be deleted. A backup that is already marked as being deleted is accepted,
+/// so that a failed deletion can be retried.
 fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     let (slug, id) = (deleted::slug_of(state, &order.tenant)?, &order.backup);
     if order.confirm != slug.as_str() {

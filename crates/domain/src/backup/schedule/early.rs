@@ -1,5 +1,5 @@
-//! Plans the backups and drills that do not wait for a tenant's regular time:
-//! each tenant's first backup, and a drill of each new schema version.
+//! Plans the backups and drills (test restores) that run ahead of the regular schedule: each tenant's first backup,
+//! and a drill of each new schema version.
 //!
 //! A new store or a bulk import can make thousands of first backups due at once. First backups therefore use only the
 //! capacity that the regular schedule leaves free, and each region runs only a few at a time.
@@ -21,11 +21,10 @@ const FIRST_BACKUP_MS: u64 = 2 * 60_000;
 /// How long a tenant must be unchanged before it is used to drill its schema version. This avoids drilling a version
 /// that another migration is about to replace.
 const SETTLED_MS: u64 = 5 * 60_000;
-/// The most first backups that run at once in one region.
+/// The maximum number of first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// A lower limit than `FIRST_PER_REGION`, for tenants that were created before their store was added. Such a tenant
-/// waits while this many first backups run in its region. These tenants may be large, and must leave capacity for new
-/// tenants.
+/// Replaces `FIRST_PER_REGION` for a tenant that was created before its store was added. The limit is lower because
+/// such tenants may be large, and their backups must leave capacity for new tenants.
 const OLDER_PER_REGION: usize = 4;
 
 /// A channel and one of its versions.
@@ -70,9 +69,10 @@ fn first_backups(state: &State, now: Stamp, round: &mut Round<'_>) {
     }
 }
 
-/// Starts a drill for each schema version that is in use and not yet covered. A version is covered if some tenant's
-/// last drill tested it. A failed drill counts too, because it has raised an alert and will be repeated on the same
-/// tenant.
+/// Starts a drill for each schema version that is in use and not yet covered.
+///
+/// A version is covered if it was tested by the last drill of any tenant, even if that drill failed. A failed drill
+/// has already raised an alert, and the regular schedule will repeat it on the same tenant.
 fn schema_drills(state: &State, now: Stamp, round: &mut Round<'_>) {
     let drilled = state.tenants.values().filter_map(|tenant| {
         let drill = state.backups.get(&tenant.id)?.drill.as_ref()?;

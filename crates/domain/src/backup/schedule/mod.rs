@@ -1,4 +1,5 @@
-//! Plans scheduled backups, drills and expiry, and finds the tenants whose backups are overdue.
+//! Plans scheduled backups, drills (test restores) and expiries (deletions of expired backups). Also finds the tenants
+//! whose backups are overdue.
 
 mod early;
 
@@ -20,9 +21,9 @@ use crate::values::Name;
 const RETRY_MS: u64 = 15 * 60_000;
 /// The pause after a failed expiry. It is long because a bucket with Object Lock may refuse deletions for weeks.
 const EXPIRY_RETRY_MS: u64 = 6 * 3_600_000;
-/// The most backups that run at once on one group. One drill or expiry may run in addition.
+/// The maximum number of backups that run at once on one group. One drill or expiry may run in addition.
 const BACKUPS_PER_GROUP: usize = 2;
-/// The most operations that one round starts.
+/// The maximum number of operations that one round of planning starts.
 const ROUND_MAX: usize = 64;
 
 /// An operation that is due.
@@ -96,7 +97,8 @@ pub(super) fn unprotected_since(state: &State, tenant: &Tenant) -> Option<(Stamp
     Some((since, every_ms))
 }
 
-/// When a tenant's next drill is due. The first drill, and a drill after a failed one, do not wait a full interval.
+/// When a tenant's next drill is due. The wait is shorter than the full interval if the tenant has never had a drill,
+/// or if its last drill failed.
 fn next_drill(tenant: &TenantId, catalog: &Catalog, every_ms: u64) -> Option<Stamp> {
     let latest = catalog.latest().filter(|_| every_ms > 0)?;
     Some(match &catalog.drill {
@@ -196,8 +198,8 @@ impl Round<'_> {
         self.usable.contains_key(group)
     }
 
-    /// The counter of a group's running operations of this kind. Backups have one counter, and all other kinds share a
-    /// second counter.
+    /// Returns the counter of running operations for this group and kind. Each group has two counters: one for
+    /// backups, and one that all other kinds share.
     pub fn count(&mut self, group: &Name, kind: Kind) -> &mut usize {
         self.running.entry((group.clone(), kind == Kind::Backup)).or_default()
     }

@@ -17,8 +17,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can check and copy stores.
 pub const CAPABILITY: &str = "sync_stores";
-/// How long the registry waits for the members' answers. An agent's own timeout for the store is shorter, and the
-/// agent reports that timeout as a failure.
+/// How long the registry waits for the members' answers. An agent waits less than this for the store, so it has time
+/// to report an unresponsive store as a failure.
 pub const TIMEOUT_MS: u64 = 90_000;
 /// Within this time a new leader receives a heartbeat from every running agent.
 const HEARTBEAT_GRACE_MS: u64 = 10_000;
@@ -64,8 +64,8 @@ pub enum Verdict {
     NotChecked(String),
 }
 
-/// The running checks that this member takes part in. The member tests the store of each check, and leaves its marker
-/// there while the check runs.
+/// The running checks that this member takes part in. For each check, the member tests the store, and keeps its marker
+/// in that store until the check ends.
 pub fn open_to<'a>(state: &'a State, agent: &'a Name, now: Stamp) -> impl Iterator<Item = &'a Check> {
     state.store_checks.values().filter(move |check| {
         let asked = || members(state, &check.store.region).filter(|member| is_capable(member));
@@ -130,7 +130,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, order: store::Add) -> Result<C
     state.store_checks = checks.filter(|(_, check)| !check.has_expired(at)).collect();
     let name = store.name.clone();
     let check = Check {
-        // The timestamp distinguishes two clusters that share a store.
+        // The id includes the timestamp, so that two clusters that share a store do not use the same id.
         id: format!("{}-{}", at.0, state.revision.next().0),
         store,
         copy_of,

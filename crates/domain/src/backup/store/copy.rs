@@ -19,9 +19,9 @@ use crate::values::Name;
 
 /// A copy that lags by more than this raises an alert.
 pub const LAG_MAX_MS: u64 = 30 * 60_000;
-/// The most backups that a primary is asked to copy in one round. This also limits the size of a report.
+/// The maximum number of backups that a primary is asked to copy in one round. This also limits the size of a report.
 pub const BATCH_MAX: usize = 100;
-/// How many already copied backups one order asks the agent to spot-check.
+/// Each [`Order`] asks the agent to spot-check this many of the backups that were copied earlier.
 const SAMPLES: usize = 16;
 /// The minimum interval between Raft log entries that record progress in copying a WAL archive.
 const REFRESH_MS: u64 = 4 * 60_000;
@@ -32,7 +32,7 @@ const REFRESH_MS: u64 = 4 * 60_000;
 pub struct StoreCopy {
     /// The original store.
     pub of: Name,
-    /// An agent has written to the copy. From then on, an empty folder means that the copy is not mounted.
+    /// Whether an agent has ever written to the copy. If so, an empty folder means that the copy is not mounted.
     pub is_started: bool,
     /// For each archive's folder, the time up to which the copy matches the original.
     pub archives: BTreeMap<String, Stamp>,
@@ -153,8 +153,10 @@ pub fn lag(state: &State, copy: &Store, now: Stamp) -> Option<Lag> {
     })
 }
 
-/// Returns the newest copied backup if there are unexpired backups but none has been copied yet. The returned backup
-/// must be kept past its expiry, so that the copy still has a usable backup.
+/// Finds an expired backup that must be kept, because the copy would otherwise have no usable backup of the tenant.
+///
+/// That is the case when the tenant has unexpired backups, but none of them has been copied yet. The function then
+/// returns the newest backup that has been copied.
 pub(crate) fn last_in_copy<'a, R>(reviewed: &[(&'a Backup, Option<R>)]) -> Option<&'a Backup> {
     let usable = || reviewed.iter().filter(|(backup, _)| backup.protects());
     let mut kept = usable().filter(|(_, reason)| reason.is_some()).peekable();
@@ -165,7 +167,7 @@ pub(crate) fn last_in_copy<'a, R>(reviewed: &[(&'a Backup, Option<R>)]) -> Optio
     copied.max_by_key(|backup| backup.data_time)
 }
 
-/// Whether a report is worth a log entry.
+/// Whether a report contains enough new information to be written to the Raft log.
 pub fn is_news(state: &State, report: &Report) -> bool {
     let Some(Share { group, progress, .. }) = share_of(state, report) else {
         return false;
@@ -319,8 +321,11 @@ pub(crate) fn removed(state: &mut State, store: &Store) {
     state.backup_stores.insert(copy.name.clone(), copy);
 }
 
-/// The part of one store that one group copies: its own tenants' backups and its own WAL archives. The region's first
-/// unfenced group also copies the data of groups that are fenced, removed or in another region.
+/// The part of a store that one group is responsible for copying. Each group copies its own WAL archives and its
+/// tenants' backups.
+///
+/// Groups that are fenced, removed or in another region copy nothing. Their data is copied by the region's first
+/// unfenced group, in name order.
 struct Share<'a> {
     state: &'a State,
     group: &'a Group,

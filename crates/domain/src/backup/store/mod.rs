@@ -16,7 +16,7 @@ use crate::secret::Sealed;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The most stores in one cluster.
+/// The maximum number of stores in one cluster.
 pub const STORES_MAX: usize = 256;
 /// The longest window for point-in-time recovery.
 pub const PITR_DAYS_MAX: u32 = 366;
@@ -36,9 +36,10 @@ pub struct Store {
     pub added: Stamp,
     /// The revision at which the store was first added. A region's new backups go to its most recently added store.
     pub revision: Revision,
-    /// Whether the store has ever held backups. If so, it should still hold the tenants' backup keys, and an empty
-    /// folder means that the store is not mounted. If the folder was really emptied, adding the store again resets
-    /// this flag.
+    /// Whether the store has ever held backups. Such a store should never be empty, because the tenants' backup keys
+    /// stay in it. An empty folder therefore means that the store is not mounted.
+    ///
+    /// If someone really did empty the folder, adding the store again resets this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_held_backups: bool,
 }
@@ -53,7 +54,7 @@ pub struct S3 {
     pub ca_pem: String,
     pub allow_plain_http: bool,
     pub skip_checksum: bool,
-    /// `None`: agents use their instance's role.
+    /// The encrypted access keys. If `None`, each agent uses the IAM role of its host.
     pub keys: Option<Sealed>,
 }
 
@@ -65,14 +66,14 @@ pub struct Add {
     pub region: Name,
     pub url: String,
     pub s3: Option<S3>,
-    /// `None`: 7 for a new store, and unchanged for an existing one.
+    /// If `None`, a new store gets 7 days, and an existing store keeps its window.
     pub pitr_days: Option<u32>,
     /// Makes the store a copy of the named store, so that it gets no new backups itself. `None` does not change an
     /// existing store: a copy stays a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Name>,
-    /// Whether the store may hold the registry's own backups. `None`: true for a new store, and unchanged for an
-    /// existing one.
+    /// Whether the store may hold the registry's own backups. If `None`, a new store may hold them, and an existing
+    /// store keeps its setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry_backups: Option<bool>,
 }
@@ -253,7 +254,8 @@ pub(super) fn remove(state: &mut State, order: &Remove) -> Result<Change, Refusa
     Ok(changed(name))
 }
 
-/// Names what the registry itself writes to the store that `order` removes.
+/// Describes the registry's own data in the store that `order` removes, for use in a refusal. Returns `None` if the
+/// registry writes nothing to that store.
 fn registry_data(state: &State, order: &Remove) -> Option<&'static str> {
     let is_audit_store = state.cluster.version >= RELEASE_0_4
         && audit_store(state, "").is_ok_and(|store| store.name == order.name);

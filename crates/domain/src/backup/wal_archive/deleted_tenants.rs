@@ -14,7 +14,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::tenant::Tenant;
 
-/// The most stays that are recorded for one tenant, however often it was moved, deleted and undeleted.
+/// The maximum number of stays that are recorded per tenant. The oldest stays are dropped first.
 const STAYS_MAX: usize = 16;
 
 pub(crate) fn stays<'a>(state: &'a State, tenant: &TenantId) -> &'a [Stay] {
@@ -33,8 +33,9 @@ pub fn current_id<'a>(state: &'a State, id: &'a TenantId) -> &'a TenantId {
 
 /// Adds a tenant's stays to its backup catalog, just before the tenant is removed.
 pub(crate) fn record(state: &State, tenant: &Tenant, catalog: &mut Catalog) {
-    // The restore window must end before DROP DATABASE. Replay can stop only at a commit, and DROP DATABASE removes the
-    // files before it commits. So the window ends before an earlier commit: the one that disables the tenant's logins.
+    // The restore window must end before DROP DATABASE. WAL replay can stop only at a commit, but DROP DATABASE
+    // removes the files before it commits, so stopping at its commit would be too late. Instead, the window ends
+    // before the earlier commit that disables the tenant's logins.
     let deletion = state.holder(&tenant.id).filter(|o| o.kind == operation::Kind::Offboard);
     let cut_off = deletion.and_then(|o| o.step(Goal::CloseDoors)?.started);
     // If a tenant is abandoned because its group is lost, its database is never dropped. The tenant can then be
@@ -63,7 +64,8 @@ pub(crate) fn is_archived(state: &State, stay: &Stay) -> bool {
     is_awaited || !stay.parts(state, state.clock).is_empty()
 }
 
-/// Forgets each deleted tenant that was remembered only because a WAL archive held it, once no archive does.
+/// Some deleted tenants stay in State only because a WAL archive holds their database. This removes such a tenant once
+/// no archive holds its database any more.
 pub(crate) fn forget_expired(state: &mut State) {
     let expired = state.backups.iter().filter(|(id, catalog)| {
         !catalog.former.is_empty()
@@ -75,7 +77,8 @@ pub(crate) fn forget_expired(state: &mut State) {
     }
 }
 
-/// The backup that a restore makes of a dropped database. The backup goes to a store in the archive's region.
+/// Describes the backup that a restore makes from the WAL archive when the tenant's database has been dropped. The
+/// backup goes to a store in the archive's region.
 pub(crate) fn take(state: &State, part: &Part<'_>, operation: &OperationId) -> Result<Take, Refusal> {
     let archived_in = store::get(state, &part.archive.store)?;
     let store = store::current(state, &archived_in.region).unwrap_or(archived_in);

@@ -17,7 +17,8 @@ pub fn count(value: &impl Serialize) -> BTreeMap<String, u64> {
 #[derive(Default)]
 struct Counter {
     found: BTreeMap<String, u64>,
-    /// The serializer is inside an envelope, where it visits only the key id. Envelopes are never nested.
+    /// True while the serializer is inside an envelope, where it visits only the key id. A flag is enough, because
+    /// envelopes are never nested.
     in_envelope: bool,
 }
 

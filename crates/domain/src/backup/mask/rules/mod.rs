@@ -42,7 +42,8 @@ pub enum Rule {
     Constant(String),
     Hash,
     Fake(Fake),
-    /// Moves a date by 1 to `days` days in either direction. Rows with the same value in column `by` move equally.
+    /// Moves a date by 1 to `days` days in either direction. If two rows have the same value in column `by`, their
+    /// dates move by the same amount.
     Shift {
         days: u32,
         by: Option<String>,
@@ -83,9 +84,8 @@ pub enum Fake {
 impl Rule {
     /// Parses the fields of a `MaskColumn`. Fields that the rule does not use must be empty.
     ///
-    /// Settings that are newer than release 0.2 are encoded in the fields that release 0.2 already has. A node of
-    /// release 0.2 then sees a value that it does not know, and refuses the rule. It would silently ignore a new
-    /// field.
+    /// Settings that are newer than release 0.2 use new values in the existing fields, instead of new fields. A node
+    /// of release 0.2 would silently ignore a new field, but it refuses a rule with an unknown value.
     pub fn parse(rule: &str, value: &str, days: u32, by: &str) -> Result<Rule, String> {
         let subject = (!by.is_empty()).then(|| by.to_owned());
         let parsed = match rule {
@@ -130,7 +130,7 @@ impl Rule {
         (rule, value, days, self.by().unwrap_or_default())
     }
 
-    /// The column that decides how far a date or a number moves.
+    /// The column whose value determines how much a date is shifted, or how much noise a number gets.
     pub fn by(&self) -> Option<&str> {
         match self {
             Rule::Shift { by, .. } | Rule::Noise { by, .. } | Rule::Json { by, .. } => by.as_deref(),

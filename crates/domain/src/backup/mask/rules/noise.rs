@@ -1,4 +1,4 @@
-//! The settings of the rule `noise`, and their text: `5`, `10%` or `10% min 40 max 300`.
+//! Parses and prints the settings of the rule `noise`, such as `5`, `10%` or `10% min 40 max 300`.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 const FORM: &str = "noise takes an amount above 0, such as 5 or \"10%\" (at most 100%), and optionally min and max; \
                     each has at most 12 digits and 6 decimals";
 
-/// How far a number may move.
+/// How much the rule `noise` may change a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Noise {
@@ -75,7 +75,7 @@ impl Decimal {
         millionths.filter(|_| fits).map(Decimal)
     }
 
-    /// The number of decimal places needed to print it exactly.
+    /// How many decimal places are needed to print the number exactly.
     pub fn decimals(self) -> i32 {
         let zeros = (1..=6).take_while(|power| self.0 % 10i64.pow(*power) == 0);
         Decimal::SCALE - zeros.count() as i32

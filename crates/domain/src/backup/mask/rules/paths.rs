@@ -1,4 +1,4 @@
-//! The settings of the rule `json`, and their text: one line for each path, such as `contact.name=fake name`.
+//! Parses and prints the settings of the rule `json`. The text has one line per path, such as `contact.name=fake name`.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,8 @@
 //! or types generated for tonic. Code that avoids this module would be unaffected by a replacement.
 //!
 //! # Tenants in a tonic server
-//! A [`TenantLayer`](crate::TenantLayer) around a service finds the tenant, or rejects the call, before a method runs.
+//! Wrap the service in a [`TenantLayer`](crate::TenantLayer). Before a method runs, the layer finds the tenant or
+//! rejects the call.
 //! If you cannot use a layer, use a [`TenantInterceptor`]. In both cases a method gets its tenant from [`tenant`]:
 //!
 //! ```

@@ -60,7 +60,7 @@ pub async fn join_agent(
 }
 
 /// Joins an agent of an external group, where a provider runs PostgreSQL. The server certificate is issued for
-/// `hosts`, which must be the agent's own hosts and not those of the provider's server.
+/// `hosts`. These must be the agent's own host names, not the host names of the provider's server.
 pub async fn join_external_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -117,8 +117,8 @@ pub async fn enroll_with_oidc(
         csr_pem: own.csr_pem.clone(),
         oidc_token: oidc_token.trim().to_owned(),
     };
-    // A token may pin two roots. The nodes' certificates usually chain to only one of them, and the client cannot
-    // know which, so try both.
+    // A token may pin two root certificates. The nodes' certificates usually chain to only one root. The client
+    // cannot know which root that is, so it tries both.
     let attempts = token.pins().map(|pin| enroll_under(nodes, pin, order.clone(), own));
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut failure = unanswered();
@@ -142,7 +142,8 @@ async fn enroll_under(
     Ok(Enrolled { identity, principal_id: answer.principal_id, nodes: answer.api_addresses })
 }
 
-/// Joins a registry node. The node will be reachable at the given addresses, and supports the `known` cluster versions.
+/// Joins a new registry node to the cluster. The node will be reachable at the given addresses. `known` is the range
+/// of cluster versions that the node supports.
 pub async fn join_node(
     nodes: &[String],
     token: &JoinToken,
@@ -180,7 +181,8 @@ fn patiently<T>(order: T) -> Request<T> {
 fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
     pinned_root(&chain, &pin).map_err(|e| Error::Answer(e.to_string()))?;
-    // Other roots in the chain can be trusted, because the node that sent them was verified with the pinned root.
+    // The chain may include other root certificates. They can be trusted too, because the node that sent them was
+    // verified against the pinned root.
     let root_pem = bundle::of_chain(&chain_pem);
     let credentials = Credentials::from_pem(&chain_pem, &own.key_pem, &root_pem)
         .map_err(|e| Error::Answer(format!("the certificate is refused: {e}")))?;

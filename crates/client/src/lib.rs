@@ -20,8 +20,8 @@
 //!
 //! # In a service
 //! A [`TenantLayer`] finds the tenant of each request before the handler runs. A [`Select`](select::Select) specifies
-//! how: by host, by header or by verified token. Handlers only need to take a [`TenantDb`]. This example uses axum
-//! (feature `axum`), and replaces the registry with a `FleetMock` (feature `mock`):
+//! whether the tenant is selected by host, by header or by verified token. Handlers only need a [`TenantDb`]
+//! parameter. This example uses axum (feature `axum`), and replaces the registry with a `FleetMock` (feature `mock`):
 //!
 //! ```
 //! use axum::{Router, body::Body, routing::get};

@@ -1,4 +1,4 @@
-//! Exports a fleet's metrics to Prometheus; values are read at scrape time.
+//! Exports the metrics of a `Fleet` to Prometheus. The values are read at scrape time.
 
 use std::{
     fmt,
@@ -29,8 +29,8 @@ const OUTCOMES: [(Outcome, &str); 4] = [
 ];
 
 impl Fleet {
-    /// Registers this fleet's metrics in the service's Prometheus registry, for as long as the fleet lives. No label
-    /// names a tenant.
+    /// Registers this `Fleet`'s metrics in the service's Prometheus registry. They are exported until the `Fleet` is
+    /// dropped. No metric label identifies a tenant.
     ///
     /// | Metric | Labels | Meaning |
     /// |---|---|---|
@@ -57,7 +57,7 @@ impl Fleet {
     }
 }
 
-/// Collects a fleet's metrics at scrape time. It does not keep the fleet alive.
+/// Collects a `Fleet`'s metrics at scrape time. It holds a weak reference, so the `Fleet` can still be dropped.
 struct FleetCollector(Weak<FleetInner>);
 
 impl fmt::Debug for FleetCollector {

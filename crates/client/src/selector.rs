@@ -5,8 +5,8 @@ use reeve_types::values::{Claim, Domain, Slug};
 
 use crate::Error;
 
-// A cache key is one of these prefixes followed by the claim's text. The prefixes are short to save memory, because
-// every cached tenant stores its keys.
+// A claim is a name, such as a domain, that selects a tenant. Its cache key is one of these prefixes followed by the
+// claim's text. The prefixes are short to save memory, because every cached tenant stores its keys.
 const DOMAIN: &str = "D";
 const SLUG: &str = "S";
 const HEADER: &str = "H";

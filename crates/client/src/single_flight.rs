@@ -5,8 +5,8 @@ use std::{collections::HashMap, hash::Hash, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
-/// One lock per key. A lock's holder can leave a note of type `N` for the waiting callers. A key uses memory only
-/// while a caller holds or waits for its lock.
+/// One lock per key. A lock's holder can store a note of type `N` that explains the delay to the waiting callers. A
+/// key uses memory only while a caller holds or waits for its lock.
 pub(crate) struct SingleFlight<K, N = ()> {
     lines: Mutex<HashMap<K, KeyQueue<N>>>,
 }
@@ -33,7 +33,7 @@ impl<K, N> Default for SingleFlight<K, N> {
 }
 
 impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
-    /// Waits for the key's lock. On a timeout, returns the last note that a holder left.
+    /// Waits for the key's lock. If the wait times out, the error is the latest note that a holder of the lock stored.
     pub(crate) async fn enter(&self, key: K, timeout: Duration) -> Result<FlightGuard<'_, K, N>, N> {
         let lock = {
             let mut lines = self.lines.lock();

@@ -1,4 +1,4 @@
-//! A fleet without a registry, whose watch events come from a test or benchmark.
+//! A `Fleet` that gets its watch events from a test or benchmark, instead of from a registry.
 //!
 //! Its pools connect to the endpoints in those events.
 //!
@@ -19,10 +19,10 @@ use crate::{Fleet, Limits, watch::Watch};
 /// The SQL that resets a session before it is reused.
 pub const RESET: &str = crate::pools::RESET;
 
-/// Feeds watch events to a fleet, in place of a node.
+/// Feeds watch events to a `Fleet`, as a registry node normally would.
 pub struct Feed(Watch);
 
-/// A fleet that gets its tenants only from the feed.
+/// Creates a `Fleet` that gets its tenants only from the returned `Feed`.
 pub fn fleet() -> (Fleet, Feed) {
     with_pools(Limits::default(), String::new())
 }
@@ -100,12 +100,12 @@ pub fn hospital(number: u64, changed: u64) -> Resolution {
     }
 }
 
-/// A hospital's slug.
+/// The slug of the sample tenant with this number.
 pub fn slug(number: u64) -> String {
     format!("hospital-{number:06}")
 }
 
-/// A hospital's domain.
+/// The domain of the sample tenant with this number.
 pub fn domain(number: u64) -> String {
     format!("hospital-{number:06}.example.vn")
 }

@@ -153,8 +153,8 @@ impl Shared {
         Some(theirs)
     }
 
-    /// Copies one stream's data in both directions, until either end has closed the stream and its remaining bytes
-    /// have been forwarded.
+    /// Copies one stream's data in both directions. Returns when either end has closed the stream and the last bytes
+    /// from that end have been forwarded.
     async fn pump(
         self,
         id: u32,

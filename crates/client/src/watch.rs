@@ -5,9 +5,9 @@
 //! list (INITIAL*, INITIAL_DONE) ─► follow (DELTA | BOOKMARK) ─┬─ silent, cut off, broken, LAGGED ─► resume after the last revision
 //!                                                             └─ COMPACTED ─► list again, some time later
 //! ```
-//! When a node restarts, all its watchers disconnect at once, and the node loses its history of changes. A watcher
-//! that can resume reconnects quickly. A watcher that must list all tenants again waits for a random delay first, so
-//! that the listings do not all start at the same moment.
+//! When a node restarts, all clients that watch it are disconnected at once, and the node loses its history of
+//! changes. If a client can resume from its last revision, it reconnects quickly. If it must list all tenants again,
+//! it first waits for a random delay, so that the clients' listings do not all start at the same moment.
 
 use std::{
     sync::Arc,
@@ -32,7 +32,8 @@ use crate::stats::counters::Counters;
 use crate::trace::{debug, warn};
 
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// The watch abandons a stream that sends nothing for this long. The value is three times the bookmark interval.
+/// The watch abandons a stream that sends nothing for this long. Even without changes, a healthy node sends a bookmark
+/// (a progress report) every `BOOKMARK_EVERY`. This limit is three times that interval.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The watch switches to another node if its node has had no contact with a quorum for this long. The value is longer
 /// than an election takes, and shorter than the time for which cached entries stay valid (`LEASE`).
@@ -74,8 +75,8 @@ impl Watch {
             if let StreamEnd::Pause(error) = &ended {
                 debug!(%error, "the watch was interrupted and will resume");
             }
-            // Reset the backoff if the stream lasted a long time. Pause even if there was no error, so that repeated
-            // LAGGED events do not cause a busy loop.
+            // Reset the backoff if the stream lasted a long time. Pause even if there was no error. A node ends the
+            // stream with LAGGED when the client is too slow, and repeated LAGGED events must not cause a busy loop.
             pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
@@ -162,7 +163,8 @@ impl Watch {
                 let removed = delta.removed_tenant_ids.iter().map(|id| TenantId::parse(id));
                 let removed: Result<Vec<_>, _> = removed.collect();
                 let (Ok(changed), Ok(removed)) = (changed, removed) else {
-                    // A change that cannot be parsed would leave a gap, so list everything again.
+                    // Skipping a change that cannot be parsed would leave the cache outdated, so list all tenants
+                    // again.
                     self.cache.listing_begins();
                     return Some(StreamEnd::Pause(Error::Answer(format!("change {}", delta.revision))));
                 };
@@ -185,7 +187,8 @@ impl Watch {
     }
 }
 
-/// The delay before reconnecting. It uses full jitter, so that clients that disconnected together spread out.
+/// The delay before reconnecting. The backoff is randomized between zero and its full length, so that clients that
+/// were disconnected together reconnect at different times.
 fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) -> Duration {
     let retry_after = match ended {
         StreamEnd::Pause(Error::Busy { pause, .. }) => *pause,

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use tracing::error;
 
-/// How many locations are kept in memory. The node's log output has all of them.
+/// How many damage locations are kept in memory. Older locations can still be found in the node's log messages.
 const KEPT_MAX: usize = 100;
 
 /// A part of the data directory.

@@ -1,4 +1,4 @@
-//! Decodes log entries and States, which another release may have written.
+//! Decodes log entries and the registry's `State`. A different release of Reeve may have written them.
 //!
 //! Decoding fails on any unknown content. If this node skipped that content, it would diverge from the nodes that
 //! understand it.
@@ -91,7 +91,7 @@ pub(crate) struct PartialCluster {
     pub(crate) version: u32,
 }
 
-/// The error message for a State that is intact, but that this release cannot decode because another release wrote it.
+/// Builds the error message for an undamaged `State` that another release wrote and this release cannot decode.
 pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(

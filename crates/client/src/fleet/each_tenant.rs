@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::error::status::unanswered;
 use crate::{Error, Fleet, Resolution};
 
-/// The longest wait for the next message of a listing.
+/// How long to wait for each message from the registry while listing tenants.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// A filter on the active tenants. The default filter selects every active tenant except restored copies.

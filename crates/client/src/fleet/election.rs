@@ -1,4 +1,5 @@
-//! Makes a resolve wait while the tenant's group elects a new primary, or while the tenant switches to another group.
+//! Makes `Fleet::resolve` wait while the tenant's group elects a new primary, or while the tenant switches to another
+//! group.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,10 +12,10 @@ use crate::{Error, Resolution, Selector};
 
 /// The state in [`Error::NotServing`] during an election.
 pub(crate) const CHANGING_PRIMARY: &str = "its group is changing its primary";
-/// The state in [`Error::NotServing`] during the switch of an online move.
+/// The state in [`Error::NotServing`] while an online move switches the tenant to another group.
 pub(crate) const SWITCHING: &str = "it is switching to another group";
 
-/// The interval between two checks of the cache, which the watch updates.
+/// The interval between two checks of the cache. The registry's watch stream updates the cache in the background.
 const CACHE_POLL: Duration = Duration::from_millis(10);
 /// The interval between two calls to the registry, if the cache has no current entry.
 const REGISTRY_POLL: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! A fleet without a registry, for the tests of services.
+//! A `Fleet` that needs no registry, for use in a service's tests.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -36,14 +36,15 @@ const TIMEOUT: Duration = Duration::from_millis(100);
 /// # Ok(())
 /// # }
 /// ```
-/// Queries on a tenant's pools fail quickly until [`database`](FleetMock::database) sets a PostgreSQL server for it.
+/// Queries on a tenant's pools fail quickly until you give the tenant a PostgreSQL server with
+/// [`database`](FleetMock::database).
 #[derive(Clone)]
 pub struct FleetMock {
     script: Arc<MockRegistry>,
     fleet: Fleet,
 }
 
-/// A failure that [`FleetMock::fail`] can inject into a resolve.
+/// A failure that [`FleetMock::fail`] can make [`Fleet::resolve`] return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
@@ -87,7 +88,7 @@ impl FleetMock {
         FleetMock { script, fleet }
     }
 
-    /// The fleet to build layers and services on.
+    /// Returns the mocked [`Fleet`]. Pass it to the layers and services under test.
     pub fn fleet(&self) -> Fleet {
         self.fleet.clone()
     }

@@ -44,7 +44,7 @@ use crate::trace::Span;
 use crate::watch::Watch;
 use crate::{Access, Error, Resolution, Selector};
 
-/// How long a resolve may look for a node that answers.
+/// How long a resolve call may spend looking for a registry node that answers.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent resolve calls to the registry.
 const ASKING_MAX: usize = 64;
@@ -163,8 +163,8 @@ impl Fleet {
         Fleet { inner }
     }
 
-    /// A fleet that gets its watch events from the caller, through the returned `Watch`. It needs no node, task or
-    /// runtime.
+    /// Creates a `Fleet` that needs no node, task or runtime. The caller feeds it watch events through the returned
+    /// `Watch`.
     #[cfg(feature = "stand")]
     pub(crate) fn offline(limits: Limits, password: String) -> (Fleet, Watch) {
         let (ready, is_ready) = watch::channel(false);
@@ -190,8 +190,8 @@ impl Fleet {
         waited.map_err(|_| Error::Invalid { what: "watch", why: "it is disabled".to_owned() })
     }
 
-    /// Finds the tenant. When no node answers, an active tenant is served from memory for a while. There is no such
-    /// fallback for a suspended, fenced or unknown tenant.
+    /// Finds the tenant. When no registry node answers, an active tenant is served from memory for a while. There is
+    /// no such fallback for a suspended, fenced or unknown tenant.
     ///
     /// While the tenant's group elects a new primary, this call waits for up to
     /// [`Limits::patience`](crate::Limits::patience). While the tenant switches to another group, the call waits for
@@ -226,8 +226,7 @@ impl Fleet {
             Ok(leave) => leave,
             Err(fallback) => return (Source::Fallback, Ok(fallback)),
         };
-        // If another caller is already resolving this selector, wait for that caller, for as long as a resolve may
-        // take.
+        // If another caller is already resolving this selector, wait up to `RESOLVE_TIMEOUT` for it to finish.
         let flight = self.inner.flights.enter(selector.key().to_owned(), RESOLVE_TIMEOUT);
         let Ok(_flight) = flight.await else {
             return self.without_answer(selector, unanswered());
@@ -293,14 +292,15 @@ impl Fleet {
     /// Returns the pool for a resolved tenant. If the resolution is outdated, the tenant is resolved again first. The
     /// error `Superseded` means that the tenant changed yet again in the meantime.
     ///
-    /// During the switch of an online move this call waits, for up to [`Builder::switch_timeout`]. A pool that was
-    /// returned earlier makes its callers wait for up to [`Limits::patience`], and then connects to the new group.
+    /// While an online move switches the tenant to another group, this call waits for up to
+    /// [`Builder::switch_timeout`]. A pool that was returned before the switch makes its callers wait for up to
+    /// [`Limits::patience`], and then connects to the new group.
     ///
     /// If the connection budget is used up, this call closes an idle pool that was not requested recently. If no pool
     /// becomes idle within a tenth of [`Limits::patience`], the call closes the least recently used pool. Connections
     /// that are already checked out of that pool can finish their work. Callers that are still waiting for a
-    /// connection get `PoolClosed` from sqlx. Nothing has been sent to the server for them, and they should request
-    /// the pool again.
+    /// connection get `PoolClosed` from sqlx. Their queries have not been sent to the server, so these callers should
+    /// request the pool again.
     pub async fn pool(&self, tenant: &Resolution, access: Access) -> Result<PgPool, Error> {
         let span = Span::pool(&tenant.tenant, access);
         span.around(self.newest(tenant, access)).await
@@ -345,7 +345,7 @@ impl Fleet {
     }
 
     /// Returns how many requests were rejected because they named two different tenants. Counts the rejections of
-    /// every [`TenantLayer`](crate::TenantLayer) that uses this fleet.
+    /// every [`TenantLayer`](crate::TenantLayer) that uses this `Fleet`.
     pub fn mismatches(&self) -> u64 {
         self.inner.counts.mismatches()
     }
@@ -354,7 +354,7 @@ impl Fleet {
         self.inner.counts.mismatched();
     }
 
-    /// Returns clients for all of the registry's gRPC services. They use the same nodes as this fleet.
+    /// Returns clients for all of the registry's gRPC services. They use the same registry nodes as this `Fleet`.
     pub fn api(&self) -> Api {
         self.inner.api.clone()
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// A probe is a call that tests whether the registry is reachable again. `PAUSE` is the delay from a failed call to
-/// the next probe. `PROBE` is how long a running probe keeps other probes from starting.
+/// the next probe. `PROBE` is the longest time for which a running probe blocks other probes.
 const PAUSE: Duration = Duration::from_secs(1);
 const PROBE: Duration = Duration::from_secs(4);
 

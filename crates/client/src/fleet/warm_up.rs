@@ -26,7 +26,7 @@ use crate::stats::counters::{Outcome, Source};
 use crate::{Error, Fleet, Resolution, Selector};
 
 /// The number of selectors per batch. It is half of the maximum that a node accepts, so that the response fits in one
-/// message even if the tenants have many claims.
+/// message even if each tenant has many claims (the names, such as domains, that select the tenant).
 const BATCH: usize = 500;
 /// The maximum number of concurrent batches, so that a starting service does not overload the registry.
 const BATCHES_AT_ONCE: usize = 4;
@@ -94,7 +94,7 @@ impl Fleet {
         warm
     }
 
-    /// The result from the mock or the cache, if no call is needed.
+    /// Returns the result from the mock or the cache, or `None` if the registry must be called.
     fn at_hand(&self, selector: &Selector) -> Option<(Source, Result<Arc<Resolution>, Error>)> {
         #[cfg(feature = "mock")]
         if let Some(script) = self.inner().script() {
@@ -154,7 +154,7 @@ impl Fleet {
             let claim = item.claim.as_ref().and_then(Selector::from_wire);
             claim.as_ref() == Some(selector)
         };
-        // Reject the entire response if its claims differ from the requested ones.
+        // Reject the entire response unless it lists exactly the requested selectors, in the same order.
         if response.items.len() != batch.len() || !batch.iter().zip(&response.items).all(is_of) {
             let why = "the batch response does not match the requested selectors";
             return Err(Error::Answer(why.to_owned()));
@@ -199,7 +199,7 @@ impl Fleet {
     }
 }
 
-/// A batch's response, verified to contain exactly the requested claims.
+/// The response to a batch. It has been verified to contain exactly the requested selectors.
 struct BatchResponse {
     items: Vec<Item>,
     freshness: Freshness,

@@ -24,7 +24,7 @@ pub struct IdentityFiles {
 /// The result of trying to take the renewal lock. Several processes may share the identity files, and the lock ensures
 /// that only one process renews them at a time.
 pub(super) enum RenewalLock {
-    /// This process holds the lock until the file is dropped.
+    /// This process holds the lock until `_lock` is dropped.
     Ours {
         _lock: File,
     },
@@ -80,7 +80,7 @@ impl IdentityFiles {
     /// Reads the files, after completing any interrupted renewal.
     pub fn credentials(&self) -> Result<Credentials, Error> {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
-        // Retry once, because a renewal may have replaced the files between the reads of the chain and the key.
+        // Retry once, because a renewal may have replaced the files after we read the chain and before we read the key.
         read().or_else(|_| read()).or_else(|error| {
             // A renewal renames the chain into place before the key, so the matching key may still be in its `.next`
             // file.
@@ -103,8 +103,9 @@ impl IdentityFiles {
         path.push(".lock");
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         if let (Ok(lock), Ok(chain)) = (&created, fs::metadata(&self.chain)) {
-            // If root creates the lock file, the owner of the certificate must still be able to open it. Errors are
-            // ignored, because only root can change a file's owner.
+            // If the root user creates the lock file, the certificate's owner must still be able to open that file.
+            // Only the root user can change a file's owner, so the call may fail for other users and its error is
+            // ignored.
             let _ = fchown(lock, Some(chain.uid()), Some(chain.gid()));
         }
         let opened = created.or_else(|error| match error.kind() {
@@ -179,7 +180,7 @@ fn next_of(path: &Path) -> PathBuf {
 }
 
 /// Writes the `.next` file that will replace `path`. The file gets the same owner as `path`, so that the service can
-/// still read it if root ran the renewal.
+/// still read it if the root user ran the renewal.
 fn stage(path: &Path, text: &str) -> io::Result<()> {
     let before = fs::metadata(path)?;
     AtomicWrite::new(path)

@@ -45,8 +45,8 @@ pub(crate) enum RenewalOutcome {
 /// Renews a service's certificate for as long as the service runs. Returns at once for a person's certificate, which
 /// is renewed only when that person runs a command.
 ///
-/// After the trusted roots have changed for the first time, every periodic check of the certificate begins by passing
-/// the current roots to `trust`.
+/// `trust` is not called until the trusted roots change. From then on, it is called with the current roots before each
+/// periodic check of the certificate.
 pub(crate) async fn keep_fresh(
     api: Api,
     credentials: Credentials,
@@ -91,8 +91,8 @@ async fn follow_ca(
             }
         };
         pause = jittered(interval);
-        // A renewal is followed at once by another check. That check never triggers a second renewal, so there is at
-        // most one renewal per interval.
+        // After a renewal, the loop checks the certificate again at once. That extra check never triggers a second
+        // renewal, so there is at most one renewal per interval.
         if std::mem::take(&mut has_renewed) || !is_outdated {
             continue;
         }
@@ -203,7 +203,8 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     half.duration_since(now).unwrap_or_default()
 }
 
-/// A random duration between half of `most` and `most`, so that services enrolled together do not stay synchronized.
+/// Returns a random duration from `most / 2` to `most`. The jitter keeps services that were enrolled together from
+/// always calling the registry at the same time.
 fn jittered(most: Duration) -> Duration {
     most.mul_f64(0.5 + rand::random::<f64>() / 2.0)
 }

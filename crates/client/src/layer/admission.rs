@@ -10,10 +10,10 @@ use crate::{
     trace::{debug, warn},
 };
 
-/// If a token names several tenants, this many are resolved concurrently.
+/// The maximum number of concurrent lookups for a token that names several tenants.
 const LOOKUPS_AT_ONCE: usize = 16;
 
-/// The fleet and the selection rules that a layer or an interceptor applies.
+/// The state of a layer or an interceptor: the rules that select a tenant, and the `Fleet` that resolves it.
 pub(crate) struct Admission {
     fleet: Fleet,
     select: Select,
@@ -75,9 +75,8 @@ impl Admission {
         Ok(TenantDb::new(self.fleet.clone(), resolution))
     }
 
-    /// Narrows a token that names several tenants down to `selected`, the tenant that the request's other selectors
-    /// chose.
-    /// Returns false if the token does not name that tenant.
+    /// Handles a token that names several tenants. `selected` is the tenant that the request's other selectors chose.
+    /// If the token names that tenant, this narrows `wish` to that tenant. Otherwise it returns false.
     async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
         let mut names = vec![wish.selector.clone()];
         names.append(&mut wish.alternatives);
@@ -116,7 +115,7 @@ impl Admission {
                     "rejected a request that names two different tenants"
                 );
             }
-            // These errors contain the request's selector, so log only the reason and not the error itself.
+            // These errors contain the request's selector, which must not be logged. Log only the reason.
             Refused::Failed(Error::Unknown(_) | Error::NotServing { .. }) => {
                 debug!(reason = refused.reason(), "rejected a request whose tenant is unavailable");
             }

@@ -16,8 +16,8 @@ use tonic::{
 
 use crate::{Refused, TenantService};
 
-/// Lets a tonic server add the wrapped service like any other. The layer can then wrap individual services, and leave
-/// out services that need no tenant, such as health checks.
+/// Lets you pass a `TenantService` to a tonic server's `add_service`. You can therefore apply the layer to individual
+/// services, and omit it for services that need no tenant, such as health checks.
 impl<S: NamedService> NamedService for TenantService<S> {
     const NAME: &'static str = S::NAME;
 }
@@ -40,7 +40,7 @@ pub(super) fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
 
 pub(super) fn answer(refused: &Refused) -> Response<Full<Bytes>> {
     let mut response = status(refused).into_http();
-    // An HTTP cache sees only status 200, and might store the error.
+    // A gRPC error has HTTP status 200, so an HTTP cache might take it for a success and store it.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

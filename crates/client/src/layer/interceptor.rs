@@ -4,8 +4,9 @@
 //! call ─► read selectors ─┬─ cached ─────► reject, or add TenantDb ─► method ─► tenant()
 //!                         └─ not cached ─► add the pending lookup ──► method ─► tenant() awaits it
 //! ```
-//! An interceptor is synchronous, so it cannot wait for the registry after a cache miss. [`tenant`] waits instead, and
-//! returns a [`TenantDb`] only after the same checks as a [`TenantLayer`](crate::TenantLayer).
+//! An interceptor is synchronous, so it cannot wait for the registry after a cache miss. The [`tenant`] function waits
+//! instead. It returns a [`TenantDb`] only if the call passes the same checks that a
+//! [`TenantLayer`](crate::TenantLayer) makes.
 
 use std::sync::Arc;
 
@@ -89,7 +90,8 @@ impl TenantInterceptor {
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
         let request_uri = request.extensions().get::<RequestUri>();
         if request_uri.is_none() && self.admission.reads_host() {
-            // Continuing would ignore the host, which may name a different tenant.
+            // The host is unavailable. Reject the call, because the host may name a different tenant than the other
+            // selectors do.
             return Err(set_up_wrongly("the server", "it lacks the grpc::keep_host() layer"));
         }
         let uri = request_uri.map(|request_uri| request_uri.0.clone()).unwrap_or_default();
@@ -118,7 +120,8 @@ impl Interceptor for TenantInterceptor {
                 // only after the request message arrives, so a client that never sends the message would stall the
                 // lookup. That would also stall every other request that waits for the same selector.
                 tokio::spawn(finding.clone());
-                // Hide an outer layer's tenant until this lookup has confirmed it.
+                // An outer layer may already have selected a tenant. Remove that tenant, so that the method cannot
+                // use it before this lookup has found the same tenant.
                 extensions.remove::<TenantDb>();
                 extensions.insert(PendingTenant(finding));
             }

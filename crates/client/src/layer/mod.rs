@@ -80,7 +80,8 @@ where
 
     fn call(&mut self, mut request: Request<ReqB>) -> Self::Future {
         let admission = self.admission.clone();
-        // Call the instance that `poll_ready` was called on, and keep the clone.
+        // `poll_ready` was called on `self.inner`, and a clone may not be ready. Use the original for this request,
+        // and leave the clone in `self`.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let wishes = admission.read(request.uri(), request.headers(), request.extensions());

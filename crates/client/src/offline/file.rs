@@ -42,7 +42,8 @@ struct Record {
 #[derive(Clone)]
 pub(super) struct CacheFile {
     pub(super) path: PathBuf,
-    /// The service and its network. A file with a different owner is ignored.
+    /// The names of the service and its network. This string is stored in the file, and a file that stores a different
+    /// string is ignored.
     pub(super) owner: String,
 }
 

@@ -26,9 +26,10 @@ use crate::{Error, Resolution, Selector};
 pub(crate) struct OfflineCache {
     file: CacheFile,
     saved: RwLock<Saved>,
-    /// Whether the sync task could reach no registry node the last time that it requested the offline limits.
+    /// True if no registry node answered the sync task's latest periodic request.
     is_cut_off: AtomicBool,
-    /// Cancelling this token stops the sync task. The task then releases its leases on the saved passwords.
+    /// Cancelling this token stops the sync task. The task then releases its leases, which make password rotations
+    /// wait for the file to be updated.
     closing: CancellationToken,
 }
 
@@ -47,7 +48,7 @@ struct SavedTenant {
 }
 
 impl OfflineCache {
-    /// Reads what an earlier process of this service saved for this network.
+    /// Loads the tenants that an earlier process of this service saved for this network.
     pub(crate) fn open(path: PathBuf, principal: &str, network: &str) -> Result<OfflineCache, Error> {
         let file = CacheFile { path, owner: format!("{principal} {network}") };
         let tenants = file.read()?;

@@ -1,4 +1,4 @@
-//! A task that copies tenants from the watch into the offline cache, and fetches their passwords.
+//! A task that copies tenants from the registry's watch stream into the offline cache, and fetches their passwords.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -24,8 +24,8 @@ const LIMITS_EVERY: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of passwords that are fetched before the file is written.
 const FETCHES_MAX: usize = 50;
-/// The largest step by which an expiry time is extended. A step is also at most a tenth of the offline limit.
-/// Extending in steps, and not in every round, limits how often the file is rewritten.
+/// A saved tenant's expiry time is extended in steps, so that the file is not rewritten in every round. A step is a
+/// tenth of the offline limit, but at most this long.
 const EXTEND_EVERY_MAX: Duration = Duration::from_secs(600);
 /// The delay before retrying a file write or a certificate renewal.
 const RETRY: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ struct Memory {
     /// The offline limit of each group. `None` until a node has answered.
     limits: Option<HashMap<String, Duration>>,
     next_limits: Option<Instant>,
-    /// The certificate lifetime that the registry required when the certificate was last renewed by this task.
+    /// The certificate lifetime that the registry required when this task last renewed the certificate.
     renewed_for: Option<Duration>,
     next_renewal: Option<Instant>,
     /// A lease for each saved password. The lease makes a password rotation wait until the file has the new password.
@@ -58,7 +58,7 @@ struct Memory {
 }
 
 impl OfflineSync {
-    /// Runs until the fleet is closed or dropped.
+    /// Runs until the `Fleet` is closed or dropped.
     pub(crate) async fn run(self) {
         let mut memory = Memory::default();
         let rounds = async {
@@ -118,8 +118,8 @@ impl OfflineSync {
 
         let wanted = response.certificate_lifetime.and_then(|lifetime| Duration::try_from(lifetime).ok());
         let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
-        // Renew only once for each required lifetime. If the issuing CA expires soon, even the renewed certificate is
-        // too short-lived, and renewing it again would not help.
+        // After a renewal, do not renew again until the registry requires a different lifetime. If the issuing CA
+        // expires soon, even the renewed certificate is too short-lived, and another renewal would not help.
         if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
             memory.next_renewal = Some(Instant::now() + RETRY);
             match identity::renew(&self.api, &self.credentials, self.files.as_ref()).await {
@@ -180,12 +180,14 @@ impl OfflineSync {
                 saved.filter(|saved| saved.credential.version == resolution.credential_version)
             {
                 if saved.resolution.server_ca_pem() != resolution.server_ca_pem() {
-                    // The password came with the hash of a root CA certificate. That root may have been replaced
-                    // since, so stop requiring it.
+                    // The saved credential includes the hash of a root certificate, and a pool opens only if the
+                    // server's CA bundle contains that root. The bundle has changed and may no longer contain it, so
+                    // clear the hash.
                     saved.credential.server_ca_sha256.clear();
                 }
                 saved.resolution = resolution.clone();
-                // Extend the expiry when it is due, or bring it forward if the offline limit was shortened.
+                // Extend the expiry time if it no longer covers the offline limit. Move it earlier if the offline
+                // limit was shortened.
                 if saved.expires < needed || saved.expires > needed + 2 * extension {
                     saved.expires = needed + extension;
                 }

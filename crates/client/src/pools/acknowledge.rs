@@ -19,12 +19,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The delay between farewells. A farewell is an acknowledgement that this process no longer holds any credential of a
-/// tenant. Farewells count towards the rate limit for fetching credentials. With this delay, they use a tenth of that
-/// limit. The delay is skipped when there is a backlog of farewells.
+/// tenant. The registry counts farewells towards its rate limit for fetching credentials. With this delay, farewells
+/// use at most a tenth of that limit. The delay is skipped when there is a backlog of farewells.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Sends the acknowledgements from `due` in order, and sends farewells while `due` is empty. `due` has priority
-/// because a password rotation may be waiting for one of its acknowledgements.
+/// Sends the acknowledgements from the `due` queue in order, and sends farewells while that queue is empty. The queue
+/// has priority, because a password rotation may be waiting for an acknowledgement in it.
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
     let mut last_pause = Instant::now();
     loop {

@@ -1,7 +1,7 @@
-//! Limits the total number of connections that all fleets of a process hold.
+//! Limits the total number of connections across all `Fleet` instances in a process.
 //!
-//! Each fleet stays within its own limit. In addition, the total of all fleets stays within the largest of those
-//! limits. A fleet is included only once it has requested a pool.
+//! Each `Fleet` stays within its own limit. In addition, the process's total stays within the largest of those limits.
+//! A `Fleet` is not counted until it has requested a pool.
 
 use std::sync::{
     Arc, LazyLock, Weak,
@@ -16,15 +16,15 @@ use super::lru::PoolCache;
 
 static OF_PROCESS: LazyLock<Arc<Budget>> = LazyLock::new(Arc::default);
 
-/// The number of reserved connections, and the fleets that share them.
+/// The number of reserved connections, and the `Fleet` instances that share them.
 #[derive(Default)]
 pub(crate) struct Budget {
     taken: Arc<AtomicU32>,
-    /// [`Budget::take`] holds this lock while it reserves a share. Releasing a share needs no lock.
+    /// [`Budget::take`] holds this lock while it reserves a [`Share`]. Releasing a share needs no lock.
     accounts: Mutex<Vec<Weak<Account>>>,
 }
 
-/// One fleet's pools. Other fleets may evict them to free connections.
+/// The pools of one `Fleet`. Another `Fleet` in the process may evict these pools to free connections.
 pub(super) struct Account {
     pub(super) pool_cache: Mutex<PoolCache<OpenPool>>,
     pub(super) tally: Arc<PoolCounters>,
@@ -37,7 +37,7 @@ pub(super) struct Account {
 /// The connections reserved for one pool. Dropping it releases them.
 pub(super) struct Share {
     size: u32,
-    /// The counters of the fleet and of the process.
+    /// The two counters of reserved connections that include this share: one for the `Fleet`, one for the process.
     counted_in: [Arc<AtomicU32>; 2],
 }
 
@@ -61,7 +61,7 @@ impl Account {
 }
 
 impl Budget {
-    /// The budget that all fleets of this process share.
+    /// The budget that all `Fleet` instances in this process share.
     pub(crate) fn of_process() -> Arc<Budget> {
         OF_PROCESS.clone()
     }
@@ -69,7 +69,7 @@ impl Budget {
     /// Reserves a share for one more pool. `closed` holds the shares of pools that the caller has evicted. Those
     /// shares are released in the same step.
     ///
-    /// If the new share does not fit, `closed` is left unchanged. The error then lists the fleets whose pools the
+    /// If the new share does not fit, `closed` is left unchanged. The error then lists the accounts whose pools the
     /// caller can evict to free capacity.
     pub(super) fn take(
         &self,

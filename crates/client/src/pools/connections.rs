@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Access, Gate, OpenPool, Pools, reset};
 
-/// A socket directory in which no socket can exist, so that a connection attempt fails at once.
+/// A Unix socket directory that cannot contain a socket. An attempt to connect there fails at once.
 pub(super) const NO_SERVER: &str = "/dev/null";
 
 impl Pools {
@@ -99,15 +99,15 @@ async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> 
 /// `grace`, even if connections are still in use.
 pub(super) fn abandon(open: OpenPool, grace: Duration) {
     open.gate.close(&open.pool);
-    // A caller that is connecting would retry the old address until its timeout, even in a closed pool. Replace the
-    // address with one that fails at once.
+    // Even after the pool is closed, a caller that is already connecting would retry the old address until it times
+    // out. Switch the pool to an address where connecting fails at once.
     let options = PgConnectOptions::clone(&open.pool.connect_options());
     open.pool.set_connect_options(options.socket(NO_SERVER));
     // Drop the idle connections now. sqlx would close them only after all busy connections have been returned.
     while let Some(idle) = open.pool.try_acquire() {
         drop(idle.detach());
     }
-    // Calling `close` marks the pool closed. The future that it returns only waits, so it can be dropped.
+    // The call to `close` marks the pool as closed. The returned future only waits for connections, so drop it.
     drop(open.pool.close());
     open.abandoned.cancel();
     tokio::spawn(async move {

@@ -1,6 +1,6 @@
 //! Counters and histograms of the pools: opening time, waits, evictions and session resets.
 //!
-//! sqlx does not report when it connects or which callers wait, so this crate takes its own measurements.
+//! sqlx reports neither its connection attempts nor waiting callers, so this crate takes its own measurements.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

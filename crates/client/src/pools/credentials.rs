@@ -1,7 +1,7 @@
 //! Tracks which credential versions this process holds, and decides when to acknowledge that a version is released.
 //!
-//! The process holds a version from just before the fetch until all pools that use the version have closed their
-//! connections. This module does no I/O. It only puts acknowledgements on an mpsc channel.
+//! The process starts to hold a version just before it fetches the credential. It stops when all pools that use the
+//! version have closed their connections. This module does no I/O. It only puts acknowledgements on an mpsc channel.
 //!
 //! Code that uses a version holds a lease on it. To bound memory, the tracker forgets tenants that have no lease and
 //! were not used recently. For each such tenant, the process sends a *farewell*: an acknowledgement that it holds no
@@ -27,8 +27,8 @@ pub(crate) struct Acknowledgement {
     pub(crate) instance: String,
 }
 
-/// Tracks the tenants whose credentials this process has fetched. Their password rotations may wait for an
-/// acknowledgement from this process.
+/// Tracks the tenants whose credentials this process has fetched. When the registry rotates such a tenant's password,
+/// it may wait for an acknowledgement from this process.
 #[derive(Clone)]
 pub(crate) struct CredentialTracker {
     instance: Arc<str>,
@@ -49,11 +49,12 @@ struct TrackerState {
     ends: u64,
 }
 
-/// One tenant's leases. They are compared by rank (placement, epoch, credential version), not by version alone: after
-/// the registry is restored from a backup, a later placement may have an earlier credential version.
+/// One tenant's leases. Leases are ordered by rank, which is the tuple (placement, epoch, credential version). The
+/// version alone is not enough, because after the registry is restored from a backup, a later placement may have an
+/// earlier credential version.
 #[derive(Default)]
 struct TenantVersions {
-    /// The rank of each lease. There are usually none, and rarely more than two.
+    /// The rank of each lease. A tenant usually has no lease, and rarely has more than two.
     leases: Vec<Rank>,
     /// The highest rank seen.
     newest: Rank,
@@ -159,7 +160,7 @@ impl CredentialTracker {
         let resting = book.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
         let tenant = resting.min_by_key(|(_, versions)| versions.ended)?.0.clone();
         let versions = book.tenants.remove(&tenant)?;
-        // The map may have grown large while the registry was unreachable.
+        // No tenant is forgotten while the registry is unreachable, so the map may have grown large.
         book.tenants.shrink_to(remembered + remembered / 2);
         book.farewells += 1;
         book.farewell = Some(self.behind(tenant, &versions));
@@ -177,7 +178,7 @@ impl CredentialTracker {
         Some(all.chain(farewell).collect())
     }
 
-    /// Builds a farewell, which acknowledges the version after the newest one.
+    /// Builds a farewell. It acknowledges the newest known version plus one, which releases every known version.
     fn behind(&self, tenant: TenantId, versions: &TenantVersions) -> Acknowledgement {
         Acknowledgement { tenant, version: versions.newest.2 + 1, instance: self.name(versions.generation) }
     }
@@ -205,7 +206,7 @@ impl CredentialTracker {
 }
 
 impl CredentialLease {
-    /// Whether no later rank is known.
+    /// Whether this lease has the tenant's highest known rank.
     pub(super) fn is_newest(&self) -> bool {
         let book = self.held.book.lock();
         book.tenants.get(&self.tenant).is_some_and(|versions| versions.newest == self.rank)

@@ -19,9 +19,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Cancels the effect of `PGHOSTADDR` and `PGOPTIONS`. If neither is set, the options are returned unchanged.
 pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOptions, Error> {
     if options.get_options().is_some() {
-        // sqlx can only append to `options`. The NUL bytes end that startup parameter and add a second, empty `options`
-        // parameter, which PostgreSQL uses instead of the first. If PostgreSQL ever used the first, the unknown setting
-        // `pgoptions_is_ignored` would make the login fail.
+        // sqlx can append to the `options` startup parameter, but cannot clear it. So append a value whose NUL bytes
+        // end that parameter and add a second, empty `options` parameter. PostgreSQL uses the second parameter and
+        // ignores the first. If PostgreSQL ever used the first parameter, the unknown setting `pgoptions_is_ignored`
+        // would make the login fail.
         options = options.options([("pgoptions_is_ignored", "\0options\0")]);
     }
     if pins_address() {

@@ -17,7 +17,7 @@ use super::{OpenPool, Pools, shut};
 use crate::{Error, error::status::unanswered};
 
 /// The reason why a pool is not open yet. One caller opens the pool, and other callers that want the same pool wait
-/// for that caller. If they time out, this reason determines which error they get.
+/// for that caller. If a waiting caller times out, this reason determines its error.
 #[derive(Clone, Copy, Default)]
 pub(super) enum WaitReason {
     #[default]
@@ -33,7 +33,8 @@ enum ShareSource {
 }
 
 impl Pools {
-    /// Reserves connections for one pool, closing other pools if necessary. Calls `waits` if it has to wait.
+    /// Reserves connections for one pool, closing other pools if necessary. If the connections are not available at
+    /// once, runs the `waits` callback first.
     pub(super) async fn share(&self, waits: impl FnOnce()) -> Result<Share, Error> {
         if let Ok(share) = self.budget.take(&self.account, &mut Vec::new()) {
             return Ok(share);
@@ -53,19 +54,21 @@ impl Pools {
 
     /// How long to wait for an idle pool before evicting a busy pool.
     ///
-    /// This time includes the wait for `eviction_lock`. If it did not, and no pool became idle, each caller would hold
-    /// the lock for this long, and the callers at the end of the queue would time out.
+    /// The time spent waiting for `eviction_lock` counts towards this limit. Otherwise, when all pools stay busy, each
+    /// caller in turn would hold the lock for the full duration, and the callers at the end of the queue would time
+    /// out.
     pub(super) fn a_while(&self) -> Duration {
         self.limits.patience / 10
     }
 
-    /// Evicts pools and takes over their shares directly. If the shares went back to the budget, a later caller could
-    /// take them first.
+    /// Evicts pools and takes over their shares of the connection budget. The shares are not returned to the budget in
+    /// between, because a later caller could then take them first.
     async fn free_capacity(&self) -> Share {
         let a_while = self.a_while();
         let until = Instant::now() + a_while;
         let mut shutting = FuturesUnordered::<JoinHandle<Option<Share>>>::new();
-        // Another fleet's pools may have smaller shares, so it can take several evictions to free one share.
+        // The pools of another `Fleet` in this process may have smaller shares, so several evictions may be needed to
+        // free enough connections.
         let mut closed = Vec::new();
         loop {
             let is_first = shutting.is_empty();
@@ -94,11 +97,11 @@ impl Pools {
         }
     }
 
-    /// Returns a free share or an idle pool to close. If there is neither by `until`, returns the least recently used
-    /// pool, even if that pool is busy.
+    /// Returns a free share or an idle pool to close. If neither is available by the deadline `until`, returns the
+    /// least recently used pool, even if that pool is busy.
     ///
-    /// Callers that pass `until` search one at a time, under `eviction_lock`. Callers that pass `None` may wait
-    /// indefinitely for an idle pool, so they do not take the lock.
+    /// Callers with a deadline take `eviction_lock`, so only one of them searches at a time. Callers without a
+    /// deadline may wait indefinitely for an idle pool, so they do not take the lock.
     async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
         // A caller that holds shares in `closed` must not wait for the lock, because the lock's holder may be waiting
         // for those shares.
@@ -126,7 +129,7 @@ impl Pools {
     }
 }
 
-/// Removes the next pool to evict from its cache, choosing among all the given fleets.
+/// Chooses the next pool to evict among the pools of all the given accounts, and removes it from its cache.
 fn evict(among: &[Arc<Account>], which: EvictionFilter) -> Option<OpenPool> {
     let account = match among {
         [only] => only,

@@ -1,5 +1,5 @@
-//! Holds (pauses) the callers of one sqlx pool while a tenant switches to another group, and then sends them to the old
-//! server or to the new one.
+//! Pauses the callers of one sqlx pool while a tenant switches to another group. Such a pause is called a *hold*. When
+//! the hold ends, the callers continue on the new server, or on the old server if the tenant did not move.
 //!
 //! sqlx runs one hook before it lends an idle connection, and another after it has opened a new connection. Callers
 //! can wait in these hooks. But sqlx has no hook before it connects, and if the old server refused the login, the
@@ -47,7 +47,7 @@ struct State {
     held: Option<Arc<PgConnectOptions>>,
     /// When the last hold ended.
     released_at: Option<Instant>,
-    /// Connections opened before this moment go to a server that the tenant has left.
+    /// When the tenant last moved. Connections that were opened earlier are connected to its old server.
     moved_at: Option<Instant>,
 }
 
@@ -90,8 +90,8 @@ impl Gate {
         }
     }
 
-    /// Ends a hold. `change` receives the options that the pool had before the hold. If `has_moved` is true, the pool's
-    /// connections are replaced.
+    /// Ends a hold. `change` receives the connect options that the pool had before the hold, and returns the options
+    /// to use next. If `has_moved` is true, the pool's connections are replaced.
     pub(super) fn release(
         &self,
         pool: &PgPool,
@@ -111,10 +111,10 @@ impl Gate {
         });
     }
 
-    /// If the pool is held, closes it and fails the callers that wait.
+    /// If the pool is held, closes it. The waiting callers then get an error.
     pub(super) fn close(&self, pool: &PgPool) {
         if self.is_held() {
-            // Calling `close` marks the pool closed. The future that it returns only waits, so it can be dropped.
+            // The call to `close` marks the pool as closed. The returned future only waits for connections, so drop it.
             drop(pool.close());
             self.release(pool, true, |options| options.socket(NO_SERVER));
         }

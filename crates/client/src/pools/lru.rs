@@ -17,11 +17,11 @@ pub(super) trait Evictable: Clone {
     fn is_idle(&self) -> bool;
 }
 
-/// Open pools by target. The least recently used idle pool is evicted first.
+/// The open pools, keyed by target. The least recently used idle pool is evicted first.
 pub(super) struct PoolCache<P> {
     pools: HashMap<PoolTarget, Slot<P>>,
-    /// Pools with an old credential. New callers do not get them. They stay open for existing callers, unless another
-    /// pool needs their share of the connection budget.
+    /// Pools with an old credential. These pools are not given to new callers. They stay open for existing callers,
+    /// unless another pool needs their share of the connection budget.
     draining: Vec<Slot<P>>,
     /// The tenants that are held (paused) while they switch to another group. The value is the tenant's placement
     /// number when the hold began.
@@ -109,8 +109,8 @@ impl<P: Evictable> PoolCache<P> {
         self.draining.push(Slot { key, pool, lent_at });
     }
 
-    /// The sort key of the pool that [`PoolCache::evict`] would take: whether it is draining, and when it was last
-    /// used. The pool with the smallest key is evicted first.
+    /// Returns a sort key for the pool that [`PoolCache::evict`] would remove. The key is whether the pool is
+    /// draining, followed by when it was last used. The pool with the smallest key is evicted first.
     pub(super) fn eviction_order(&self, which: EvictionFilter) -> Option<(bool, Instant)> {
         self.next(which).map(|(is_draining, slot)| (is_draining, slot.lent_at))
     }
@@ -145,8 +145,8 @@ impl<P: Evictable> PoolCache<P> {
         taken.map(|(_, slot)| slot.into()).collect()
     }
 
-    /// Removes a tenant's pools whose rank is lower than `rank`. A draining pool stays if it has the same placement
-    /// and epoch as `rank`.
+    /// Removes a tenant's pools whose rank (placement, epoch, credential version) is lower than `rank`. A pool that is
+    /// already draining is kept if only its credential version is lower.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
         let old = |slot: &Slot<P>| slot.key.target.tenant == tenant && slot.key.rank < *rank;
         let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);

@@ -1,4 +1,5 @@
-//! Connection pools, one per tenant, placement and credential, within one budget for the process.
+//! Connection pools. There is one pool for each combination of tenant, placement and credential. All pools in the
+//! process share one connection budget.
 //!
 //! A new placement, epoch or credential gets a new pool, and the old pool is closed. There are two exceptions:
 //!
@@ -65,14 +66,14 @@ pub enum Access {
     Write,
 }
 
-/// Limits on a fleet's pools and connections. All clones of a fleet share these limits.
+/// Limits on the pools and connections of a `Fleet`. All clones of a `Fleet` share these limits.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// The maximum number of open pools.
     pub pools_max: usize,
-    /// The connection budget of the process. The pools of all fleets share this budget, including pools that are
-    /// closing. If fleets set different limits, each fleet stays within its own limit, and the total stays within the
-    /// largest limit.
+    /// The connection budget of the process. The pools of all `Fleet` instances share this budget, including pools
+    /// that are closing. If the instances set different limits, each instance stays within its own limit, and the
+    /// total stays within the largest limit.
     pub connections_max: u32,
     /// The maximum number of connections in one pool.
     pub connections_per_pool_max: u32,
@@ -98,7 +99,7 @@ impl Default for Limits {
     }
 }
 
-/// What a pool connects to, regardless of its rank. Only the newest pool of each target is cached.
+/// The part of a pool's key that does not depend on its [`Rank`]. Only the newest pool of each target is cached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PoolTarget {
     tenant: String,
@@ -106,7 +107,7 @@ struct PoolTarget {
     access: Access,
 }
 
-/// Placement number, epoch, credential version.
+/// Placement number, epoch and credential version. Of two resolutions of a tenant, the newer one has the higher rank.
 type Rank = (u64, u64, u64);
 /// A rank that is higher than any real one.
 const NOWHERE: Rank = (u64::MAX, u64::MAX, u64::MAX);
@@ -125,7 +126,7 @@ struct OpenPool {
     pool: PgPool,
     share: Arc<Share>,
     lease: Arc<CredentialLease>,
-    /// The runtime on which to close the pool, even if another fleet evicts it.
+    /// The runtime on which to close the pool, even if another `Fleet` evicts it.
     runtime: Handle,
     /// Cancelled when the pool is abandoned because its server may never answer again.
     abandoned: CancellationToken,
@@ -155,11 +156,11 @@ pub(crate) struct PoolSizes {
 /// have the pool do not fail. The pool is evicted earlier only if it is idle and no other pool can be evicted.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// A fleet tracks the credentials of up to `pools_max` times this many tenants. It tracks more tenants than it has
-/// pools, because forgetting a tenant costs one write in the registry.
+/// A `Fleet` tracks the credentials of up to `pools_max * REMEMBERED_A_POOL` tenants. It tracks more tenants than it
+/// has pools, because forgetting a tenant requires an acknowledgement, which costs one write in the registry.
 const REMEMBERED_A_POOL: usize = 8;
 
-/// All pools of a fleet.
+/// All pools of one `Fleet`.
 pub(crate) struct Pools {
     limits: Limits,
     application_name: String,
@@ -168,7 +169,7 @@ pub(crate) struct Pools {
     flights: SingleFlight<PoolKey, WaitReason>,
     held: CredentialTracker,
     standbys: StandbyTracker,
-    /// Cancelled when the fleet closes. No pool is opened after that, and draining pools close at once.
+    /// Cancelled when the `Fleet` is closed. No pool is opened after that, and draining pools close at once.
     closing: CancellationToken,
     /// Held while a caller searches for a pool to evict.
     eviction_lock: tokio::sync::Mutex<()>,
@@ -204,7 +205,8 @@ impl Pools {
         &self.held
     }
 
-    /// Marks a resolution's password as in use outside any pool. `None` if a later resolution is known.
+    /// Leases a resolution's password for use outside a pool, such as in the offline cache. Returns `None` if a
+    /// later resolution is known.
     pub(crate) fn hold(&self, resolution: &Resolution) -> Option<CredentialLease> {
         self.held.lease(&resolution.tenant, rank(resolution))
     }
@@ -276,7 +278,8 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
-        // Close the tenant's outdated pools. A fleet without a watch first notices a changed resolution here.
+        // Close the tenant's outdated pools. If the `Fleet` runs without a watch, this is the first place where the
+        // pools see that the resolution has changed.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
@@ -298,8 +301,8 @@ impl Pools {
         Ok(Some(pool))
     }
 
-    /// Caches a new pool. Fails and drops the pool if the tenant changed or the fleet closed while the pool was being
-    /// opened.
+    /// Caches a new pool. Fails and drops the pool if, while the pool was being opened, the tenant changed or the
+    /// `Fleet` was closed.
     fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
             let mut pool_cache = self.account.pool_cache.lock();
@@ -362,7 +365,7 @@ impl Pools {
         self.retire(retired, tenant.as_str(), newest);
     }
 
-    /// Closes pools that were removed from the cache. If only a pool's credential is outdated, it is drained first.
+    /// Closes pools that were removed from the cache. A pool is drained first if only its credential is outdated.
     fn retire(&self, retired: Vec<EvictedPool<OpenPool>>, tenant: &str, newest: Rank) {
         for one in retired {
             let is_own = one.key.target.tenant == tenant;
@@ -395,12 +398,13 @@ impl Pools {
     fn hand_over(&self, former: EvictedPool<OpenPool>) {
         let (key, account) = (former.key.clone(), Arc::downgrade(&self.account));
         let (stays, closing) = (self.limits.patience + HANDOVER, self.closing.clone());
-        // A caller that needs capacity evicts a busy pool after waiting for `a_while`. Make the draining pool
-        // evictable in half that time, so that it is evicted before any busy pool.
+        // A caller that needs capacity waits `a_while()` for an idle pool, and then evicts a busy pool. Make the
+        // draining pool evictable after half that time, so that it is evicted before any busy pool.
         let in_hand_until = Instant::now() + self.a_while() / 2;
         self.account.pool_cache.lock().leave(former, in_hand_until);
         tokio::spawn(async move {
-            // After the timeout, or when the fleet closes, close the pool unless it was evicted meanwhile.
+            // Wait until the timeout or until the `Fleet` is closed. Then close the pool, unless it was already
+            // evicted.
             let _ = tokio::time::timeout(stays, closing.cancelled()).await;
             if let Some(former) = account.upgrade().and_then(|account| account.pool_cache.lock().take(&key)) {
                 shut(former.pool).await;

@@ -10,8 +10,8 @@ use crate::trace::debug;
 
 /// Resets a session in one round trip. The last query lists the statements that a caller created with `PREPARE`.
 ///
-/// The `ROLLBACK` is unconditional, because sqlx does not report whether a transaction is open. `BEGIN` precedes it,
-/// because a `ROLLBACK` outside a transaction logs a warning.
+/// The `ROLLBACK` is unconditional, because sqlx does not report whether a transaction is open. `BEGIN` comes first,
+/// because PostgreSQL logs a warning for a `ROLLBACK` outside a transaction.
 pub(crate) const RESET: &str = "BEGIN; ROLLBACK; RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; \
     CLOSE ALL; UNLISTEN *; SELECT pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; \
     SELECT quote_ident(name) AS prepared FROM pg_prepared_statements WHERE from_sql";
@@ -21,8 +21,8 @@ const IN_FAILED_TRANSACTION: &str = "25P02";
 
 /// Resets a session to its initial state. Returns false if the reset fails. The session must then not be reused.
 ///
-/// This function never returns an error. If the release hook returned an error, sqlx would shut down TLS and wait for
-/// a reply that the server never sends.
+/// This function runs in sqlx's `after_release` hook, and never returns an error. If that hook returned an error, sqlx
+/// would shut down TLS and wait for a reply that the server never sends.
 pub(super) async fn reset(session: &mut PgConnection) -> bool {
     match clean(session).await {
         Ok(()) => true,

@@ -43,7 +43,7 @@ impl Pools {
         }
         for open in pool_cache.release(tenant) {
             match resolution.serves() {
-                // The roots may have changed during the hold.
+                // The trusted root certificates may have changed during the hold.
                 true => open.gate.release(&open.pool, false, |options| {
                     options.ssl_root_cert_from_pem(self.roots(resolution))
                 }),

@@ -13,9 +13,10 @@ pub(crate) use self::packed::PackedStrings;
 use crate::fleet::election::{CHANGING_PRIMARY, SWITCHING};
 use crate::{Error, Selector};
 
-/// Everything needed to open connections for one tenant, except the secret.
+/// Everything needed to open connections for one tenant, except the password.
 ///
-/// Data that a group's tenants have in common is stored once, so a process can cache a hundred thousand resolutions.
+/// Resolutions of tenants in the same group share one copy of the group's data. This keeps them small enough for a
+/// process to cache a hundred thousand.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Resolution {
@@ -33,7 +34,7 @@ pub struct Resolution {
     pub(crate) strings: PackedStrings,
 }
 
-/// What all tenants of a group have in common.
+/// The data that all tenants of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GroupEndpoints {
     pub(crate) region: String,
@@ -98,7 +99,7 @@ impl Resolution {
         self.home.write.as_ref()
     }
 
-    /// Standbys for reading; empty means that the primary serves reads too.
+    /// The standbys that serve reads. If the list is empty, the primary serves reads too.
     pub fn read(&self) -> &[Host] {
         &self.home.read
     }

@@ -14,7 +14,7 @@ use reeve_types::values::Setting;
 
 use crate::Selector;
 
-/// Text up to this length is stored inline, without an allocation. That covers most tenants.
+/// Text up to this length is stored inline, without an allocation. The text of most tenants is short enough.
 const INLINE_BYTES: usize = 76;
 /// Terminates each claim key. No claim contains this character.
 const END: char = '\n';
@@ -31,7 +31,8 @@ pub(crate) enum PackedStrings {
     Elsewhere {
         text: Box<str>,
         marks: Offsets<u16>,
-        /// Only this variant has settings. It is smaller than `Inline`, so the extra field does not enlarge the enum.
+        /// Only this variant has settings. The variant is smaller than `Inline`, so this field does not enlarge the
+        /// enum.
         settings: Option<Arc<Settings>>,
     },
 }
@@ -132,7 +133,7 @@ impl PackedStrings {
 
     fn of(text: String, marks: Offsets<u16>) -> PackedStrings {
         match ArrayString::from(&text) {
-            // The offsets fit in a byte, because none exceeds the text's length.
+            // Each offset fits in a byte, because the text is at most `INLINE_BYTES` long.
             Ok(text) => PackedStrings::Inline { text, marks: marks.map(|mark| mark as u8) },
             Err(_) => PackedStrings::Elsewhere { text: text.into_boxed_str(), marks, settings: None },
         }

@@ -31,7 +31,8 @@ pub(crate) fn agree(
             }
             (Ok(_), Some(_)) => {}
             (Ok(tenant), None) => found = Some((kind, tenant)),
-            // A failed lookup takes precedence over a definite "not found" or "not serving".
+            // If several lookups return errors, prefer an error that leaves the answer open, such as a timeout, to a
+            // definite "not found" or "not serving".
             (Err(error), _) => match &failed {
                 Some((_, held)) if is_known(&error) || !is_known(held) => {}
                 _ => failed = Some((kind, error)),

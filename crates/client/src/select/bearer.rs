@@ -5,7 +5,7 @@ use http::{HeaderMap, header::AUTHORIZATION};
 use super::{InvalidToken, Kind, SelectorCandidate, Verify, only};
 use crate::Refused;
 
-/// Verifies the bearer token, if there is one. Any other scheme counts as a missing token.
+/// Verifies the request's bearer token. An `Authorization` header with any other scheme counts as a missing token.
 pub(super) fn read(
     headers: &HeaderMap,
     verify: &dyn Verify,

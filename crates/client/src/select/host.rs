@@ -23,8 +23,8 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Adds a host that all tenants share, such as `api.example`. Requests to it must select their tenant in another
-    /// way.
+    /// Adds a host that all tenants share, such as `api.example`. A request to this host must select its tenant in
+    /// another way, for example with a header or a token.
     pub fn shared(mut self, host: &str) -> Result<Hosts, Error> {
         let host = reeve_proto::values::claim::domain(host).map_err(|e| invalid("shared host", e))?;
         self.shared.insert(host);
@@ -60,7 +60,8 @@ impl Hosts {
     fn host<'a>(&self, head: &Head<'a>) -> Result<Option<&'a str>, Refused> {
         let requested = requested_host(head)?;
         if !self.proxies.is_empty() && head.peer.is_none() && head.headers.contains_key(FORWARDED) {
-            // Ignoring the header could select the wrong tenant, and trusting it would let any client choose one.
+            // The peer's address is unknown, so we cannot tell whether a trusted proxy set `X-Forwarded-Host`.
+            // Ignoring the header could select the wrong tenant. Trusting it would let any client choose a tenant.
             return Err(refused("the address of the proxy that sent it is unknown"));
         }
         let is_trusted = |peer: IpAddr| self.proxies.iter().any(|range| range.contains(peer));

@@ -35,8 +35,8 @@ use crate::{Refused, Selector};
 /// # let _ = by_name;
 /// ```
 /// `a.or(b)` requires at least one of the two selectors. `a.and(b)` requires both. `a.beside(b)` requires `a`, and
-/// checks `b` only if the request contains it. Do not use `or` to authenticate by token, because a request without a
-/// token would be accepted on the other selector alone.
+/// checks `b` only if the request contains it. Do not use `or` if the token must authenticate the request. With `or`,
+/// a request that has no token is accepted as long as it has the other selector.
 ///
 /// If a request contains several of the configured selectors, they must all resolve to the same tenant. Selectors that
 /// are not configured are ignored.
@@ -81,8 +81,8 @@ pub struct SelectorCandidate {
     pub selector: Selector,
     /// The verified token; `None` for other kinds.
     pub token: Option<Verified>,
-    /// The other tenants that the token names. If the request's other selectors choose one of these tenants, it
-    /// replaces `selector`.
+    /// The other tenants that the token names. If the request's host or header selects one of these tenants,
+    /// `selector` is set to that tenant.
     pub(crate) alternatives: Vec<Selector>,
 }
 
@@ -91,7 +91,7 @@ pub struct SelectorCandidate {
 pub type Wish = SelectorCandidate;
 
 impl Select {
-    /// Selects by the request's host: `:authority` or `Host`, and no other header.
+    /// Selects by the request's host. The host is read only from `:authority` or `Host`.
     pub fn domain() -> Select {
         Select::domain_of(Hosts::default())
     }
@@ -117,7 +117,7 @@ impl Select {
         Select(Rule::Or(self.0.into(), other.0.into()))
     }
 
-    /// Requires this selector, and checks the other if it is present.
+    /// Requires this selector. `other` is optional, and is checked only if the request contains it. For example,
     /// `Select::token(t).beside(Select::domain_of(hosts))` rejects requests without a token, whatever their host.
     pub fn beside(self, other: Select) -> Select {
         Select(Rule::Beside(self.0.into(), other.0.into()))
@@ -178,7 +178,7 @@ type Read = Result<(), Refused>;
 fn either(left: Read, right: Read) -> Read {
     match (left, right) {
         (Err(refused), _) | (_, Err(refused)) if !refused.is_absence() => Err(refused),
-        // If both are missing, report the missing token, because the caller can supply it.
+        // If both selectors are missing, report the missing token, because the client can fix that by sending a token.
         (Err(Refused::TokenMissing), Err(_)) => Err(Refused::TokenMissing),
         (Err(_), right) => right,
         (Ok(()), _) => Ok(()),
@@ -211,8 +211,8 @@ fn header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Selector>, Re
     })
 }
 
-/// Returns a header's only value. A repeated header is rejected, because different proxies may read different
-/// occurrences. This applies even if the values are equal.
+/// Returns a header's only value. A repeated header is rejected even if its values are equal, because proxies differ
+/// in which occurrence they read.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refused> {
     let refused = |why| Refused::Malformed { what: "a header that names the tenant", why };
     let mut values = headers.get_all(name).iter();

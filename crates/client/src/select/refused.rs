@@ -68,7 +68,8 @@ impl Refused {
         self.details().status
     }
 
-    /// The stable reason in the response. Match on it, not on the message.
+    /// The reason code in the response, such as `TENANT_NOT_FOUND`. The code is stable, so match on it and not on the
+    /// message.
     pub fn reason(&self) -> &'static str {
         self.details().reason
     }
@@ -140,7 +141,7 @@ fn failed(error: &Error) -> RejectionDetails {
         Error::Database(_) => later("DATABASE_UNAVAILABLE", "the tenant is unavailable", REGISTRY_PAUSE),
         Error::Busy { pause, .. } => later("BUSY", "too many concurrent requests", *pause),
         Error::Exhausted { .. } => later("BUSY", "too many concurrent requests", REGISTRY_PAUSE),
-        // This service's certificate, settings or code is at fault, and not the request.
+        // The request is not at fault. The problem is in this service's certificate, settings or code.
         Error::Denied(_) | Error::Refused(_) | Error::Invalid { .. } | Error::Answer(_) => RejectionDetails {
             status: StatusCode::INTERNAL_SERVER_ERROR,
             reason: "INTERNAL",

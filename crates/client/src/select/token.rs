@@ -4,7 +4,8 @@ use serde_json::{Map, Value};
 
 use crate::Selector;
 
-/// Verifies a bearer token and returns its tenant. An implementation must not block, so load its keys in advance.
+/// Verifies a bearer token and returns its tenant. An implementation must not block, so it should load its
+/// verification keys in advance.
 pub trait Verify: Send + Sync {
     /// Verifies the token completely. Callers should trust only the claims in the returned value.
     fn verify(&self, token: &str) -> Result<Verified, InvalidToken>;

@@ -1,4 +1,4 @@
-//! The counters and histograms that a fleet exports as metrics.
+//! The counters and histograms that a `Fleet` exports as metrics.
 
 pub(crate) mod counters;
 pub(crate) mod latency;

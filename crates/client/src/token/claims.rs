@@ -1,7 +1,7 @@
 //! Parses a token's claims and rejects duplicate names.
 //!
-//! JSON allows duplicate names, and parsers differ in which value they use. One parser might then act on a value that
-//! another did not check.
+//! JSON allows duplicate names, and parsers differ in which value they use. If duplicates were accepted, the verifier
+//! might check one value while other code uses the other value.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -22,8 +22,8 @@ impl Claims {
         self.0.get(name)?.as_str()
     }
 
-    /// Returns the tenant names in a claim. If no top-level claim is named `claim`, the name is treated as a path to a
-    /// nested claim, such as `organization.id`.
+    /// Returns the tenant names in a claim. The `claim` argument is first looked up as a top-level name. If that
+    /// fails, it is treated as the path of a nested claim, such as `organization.id`.
     pub(super) fn names(&self, claim: &str) -> BTreeSet<&str> {
         let nested = || {
             let mut path = claim.split('.');

@@ -18,7 +18,7 @@ struct Document {
     keys: Vec<Value>,
 }
 
-/// The keys of one issuer; a set is never changed, only replaced.
+/// The keys of one issuer. A `KeySet` is immutable, so a key rotation replaces the entire set.
 #[derive(Debug)]
 pub(super) struct KeySet {
     /// Keys by id. A key without an id is stored under `None`.

@@ -22,7 +22,8 @@ use self::{claims::Claims, keys::KeySet};
 pub use crate::select::{InvalidToken, Verified, Verify};
 use crate::{Error, Selector};
 
-/// The maximum token size. A token with 200 groups, the most that Microsoft Entra includes, is about 12 KiB.
+/// The maximum token size. For comparison, Microsoft Entra lists up to 200 user groups in a token, and such a token is
+/// about 12 KiB.
 pub const BYTES_MAX: usize = 64 * 1024;
 /// The tolerated difference between an issuer's clock and the local clock, in seconds.
 const LEEWAY_S: u64 = 30;
@@ -64,8 +65,8 @@ pub struct Tokens {
 pub struct Issuer {
     /// The required value of `iss`.
     pub name: String,
-    /// The value that `aud` must contain. Use this service's name, never a client id, or ID tokens would be accepted as
-    /// access tokens.
+    /// The value that `aud` must contain. Use this service's name. Never use an OAuth client id: an ID token has the
+    /// client id as its audience, so ID tokens would then be accepted as access tokens.
     pub audience: String,
     /// The claim that identifies the tenant.
     pub tenant: TenantClaim,
@@ -74,8 +75,8 @@ pub struct Issuer {
 /// Which of a token's claims names its tenant.
 ///
 /// The registry stores token subjects as `issuer|value`, without the claim's name. All services must therefore use the
-/// same claim for an issuer. For example, if one service used `tid` and another used `sub`, the second service would
-/// route a user whose `sub` equals a tenant's `tid` to that tenant.
+/// same claim for an issuer. For example, suppose that tenants are registered by `tid`, but one service reads `sub`.
+/// If a user's `sub` happens to equal a tenant's `tid`, that service routes the user to that tenant.
 ///
 /// The claim may be a string, an array, or an object of objects, such as Keycloak's `organization`. In an object of
 /// objects, the keys are the tenant names. A nested claim is named by its path: `active_organization.id`. A token that

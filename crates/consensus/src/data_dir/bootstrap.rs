@@ -1,4 +1,4 @@
-//! Creates the data directory for the first member of a new Raft group, from a given State.
+//! Creates the data directory for the first node of a new Raft cluster, from a given registry `State`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,7 +40,8 @@ pub async fn plant(
         SnapshotMeta { last_log_id: Some(at), last_membership: StoredMembership::new(Some(at), membership) };
     let snapshots = SnapshotStore::open(data_dir.join("snapshots"), cluster, sealer.clone())?;
     snapshots.write(&meta, state, || Ok(()))?;
-    // The fatal-error hook does nothing. No node is running on this log yet, and each call below returns its error.
+    // The fatal-error hook can be empty, because there is no running node to stop. The calls below return their
+    // errors to the caller.
     let mut log = LogStore::open(data_dir, sealer, Fatal::new(|_| {}))?;
     log.purge(at).await?;
     // Flushing the vote also flushes the purge.

@@ -32,7 +32,8 @@ struct DataDirOwner {
     node_id: u64,
 }
 
-/// Creates a new node's owner file. The write is atomic, because a partial file would keep the node from starting.
+/// Creates the owner file, which records the cluster and node that a new data directory belongs to. The write is
+/// atomic, because a partial file would keep the node from starting.
 pub(crate) fn make(path: &Path, cluster: &str, node_id: u64) -> io::Result<()> {
     let file = path.join(OWNER);
     if file.exists() {

@@ -1,8 +1,8 @@
 //! Reads a stopped node's data directory for recovery: the newest snapshot and every entry after it.
 //!
-//! Without a quorum, it is unknown which entries were committed. Any entry in this log may have been acknowledged, so
-//! recovery applies all of them. An acknowledged entry is missing only if it reached a majority that did not include
-//! this node.
+//! Without a quorum, recovery cannot tell which entries were committed. Any entry in this log may have been
+//! acknowledged to a client, so recovery applies all of them. An acknowledged entry is lost only if the majority that
+//! stored it did not include this node.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::release;
 use crate::snapshot::SnapshotStore;
 use crate::state_machine::divergence;
 
-/// Advice for the case that the cluster has lost its quorum, so that this node cannot rejoin.
+/// Advice for an operator whose node cannot rejoin because the cluster has lost its quorum.
 pub(crate) const RECOVER: &str = "if no quorum is left, `reeve cluster recover` starts a new cluster from \
      the folder (docs/guides/disaster-recovery.md)";
 
@@ -54,8 +54,8 @@ impl SurvivingNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MissingEntries {
     pub from: u64,
-    /// `None` if the durable watermark, the record of how far the log was flushed, is damaged.
-    /// In that case it is unknown whether any entries are missing.
+    /// `None` if the file that records how far the log was flushed (the durable watermark) is damaged. In that case it
+    /// is unknown whether any entries are missing.
     pub to: Option<u64>,
 }
 
@@ -76,8 +76,9 @@ pub fn read(
     let last = log.last()?.max(covered);
     let lacking = log.lacking(last.as_ref());
     let mut from = covered.map_or(0, |id| id.index + 1);
-    // A rolled-back log may end with entries that a later leader overwrote. That is possible if the log once reached
-    // a later term than it ends with now. In that case, apply only the committed entries.
+    // `lacking` is the last entry that was once flushed, if the log no longer reaches it. If that entry has a later
+    // term than the log's last entry, the log is an older copy, and a later leader may have overwritten its final
+    // entries. In that case, apply only the committed entries.
     let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,

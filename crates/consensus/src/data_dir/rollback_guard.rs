@@ -1,7 +1,7 @@
 //! Detects a rolled-back data directory. To do so, every node remembers the highest durable log index of each peer.
 //!
-//! A directory restored from an old copy looks consistent, because its own record of the last flushed entry is equally
-//! old. So only the peers can detect the rollback.
+//! A directory that was restored from an old copy looks consistent, because its record of the last flushed entry was
+//! restored together with the log. So only the peers can detect the rollback.
 //!
 //! ```text
 //! a node's durable index ─(status response)─► leader ─(status)─► all nodes, which save it
@@ -10,8 +10,8 @@
 //! This check never stops a node that kept its data. A node reports only entries that it has both flushed and applied,
 //! and Raft never truncates those. Node ids are never reused, so a new node cannot inherit an old node's index.
 //!
-//! One wrong index would stop a node permanently. A follower therefore accepts the other nodes' indexes only from the
-//! leader, and only up to the commit index.
+//! If a peer remembered an index that is too high, a healthy node would be stopped permanently. A follower therefore
+//! accepts the other nodes' indexes only from the leader, and only up to the commit index.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -83,7 +83,7 @@ impl RollbackGuard {
         *self.0.written.lock() = held.clone();
         *self.0.held.lock() = held;
         let folder = folder.to_owned();
-        // This is called only once for a node.
+        // `set` cannot fail, because `begin` is called only once for a node.
         let _ = self.0.home.set(GuardStorage { folder, fatal });
     }
 
@@ -172,8 +172,8 @@ pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
 impl Consensus {
     /// The highest index that is both applied and flushed on this node. Peers remember it, to detect a rollback.
     pub(crate) fn held(&self) -> u64 {
-        // Report no more than the applied index, and read it first. Raft never truncates applied entries, but it may
-        // truncate entries that are only flushed.
+        // Raft never truncates applied entries, but it may truncate entries that are flushed and not yet applied. So
+        // report at most the applied index, and read it before the flushed index.
         let applied = self.published().applied_index;
         let upto = applied.min((self.0.flushed)());
         self.others().0.own.fetch_max(upto, Ordering::SeqCst);
@@ -188,8 +188,9 @@ impl Consensus {
 
     /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
     pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
-        // An index above the commit index is invalid. Ignore it instead of capping it, because a lagging node may not
-        // have reached the commit index. With the capped index, that node would stop as if it had been rolled back.
+        // An index above the commit index is invalid, so ignore it. Capping it at the commit index would be unsafe:
+        // the node that it describes may be lagging behind the commit index, and would then stop as if it had been
+        // rolled back.
         for one in reported.iter().filter(|one| one.index <= committed) {
             self.others().record_held(one.node, one.index, committed);
         }

@@ -13,7 +13,7 @@ use crate::log::tail_check;
 use crate::state_machine::StateMachine;
 use crate::threads::in_background;
 
-/// The longest single sleep in `pause`, which checks for a shutdown between sleeps.
+/// The `pause` function sleeps in steps of at most this length, and checks for a shutdown between the steps.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl Consensus {

@@ -26,7 +26,7 @@ pub(super) fn give_up_when_needed(data_dir: &Path, settings: DiskSettings) -> io
     fs::remove_file(path(data_dir))
 }
 
-/// Creates the ballast if the free space is at least the reserve plus twice the ballast's size.
+/// Creates the ballast file if the free space is at least `reserve_bytes` plus twice the ballast's size.
 pub(super) fn take_when_possible(data_dir: &Path, settings: DiskSettings, free: u64) -> io::Result<()> {
     let wanted = settings.ballast_bytes;
     let path = path(data_dir);

@@ -1,6 +1,7 @@
 //! Detects a full disk, with hysteresis.
 
-/// The reserve is at most the disk's size divided by this number.
+/// The reserve is the free space below which the disk counts as full. It is capped at the disk's size divided by this
+/// number.
 const RESERVE_PART: u64 = 8;
 
 #[derive(Debug)]

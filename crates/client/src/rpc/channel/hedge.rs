@@ -1,8 +1,8 @@
 //! Decides when to *hedge* a slow call, which means sending it to a second node as well. This module never reads the
 //! clock; the caller passes in the current time.
 //!
-//! A hung node delays each call until its timeout, but sending every call twice would double the load just when nodes
-//! are slow. So a call is hedged only if all of these are true:
+//! Without hedging, a call to a hung node waits until it times out. But sending every call twice would double the
+//! load, even when the nodes are already slow. So a call is hedged only if all of these are true:
 //!
 //! - The call is slower than 95% of recent calls.
 //! - The small hedge budget is not used up.

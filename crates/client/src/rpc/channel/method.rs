@@ -31,7 +31,7 @@ pub(crate) enum StreamKind {
 enum RetryPolicy {
     /// A read, or a write that is idempotent by itself.
     Always,
-    /// A write that may be retried if its request id is set. The value is that field's number.
+    /// A write that may be retried if its request id is set. The value is the protobuf field number of `request_id`.
     WithRequestId(u32),
     /// Retried only if the request was certainly not sent.
     Never,

@@ -6,7 +6,7 @@
 //!                               └─► node 3
 //! ```
 //! A `Resolve` call that is slower than usual is also sent to a second node, and the first successful response is used.
-//! A request that may be repeated is buffered and sent again, byte for byte, until its deadline.
+//! If a request is safe to repeat, it is buffered and retried unchanged until it succeeds or its deadline passes.
 //! tonic's balanced channel is not used, because it counts dead endpoints as ready.
 
 mod deadline;
@@ -59,7 +59,7 @@ pub struct Failover {
 
 struct Nodes {
     list: Vec<Node>,
-    /// The node that answered last, which is tried first.
+    /// The node to try first. It is normally the node that answered most recently.
     preferred: AtomicUsize,
     hedge: Mutex<Hedge>,
     /// The number of hedged calls. `hedges_won` counts the hedged calls that the second node answered.
@@ -222,7 +222,8 @@ impl Nodes {
         }
     }
 
-    /// Calls node `one`. If that node is slow, also calls node `two`. After an error, the caller retries as usual.
+    /// Calls node `one`. If that node is slow, also calls node `two`. If this returns an error, `carry` continues with
+    /// its normal retry loop.
     async fn first_of(
         &self,
         one: usize,
@@ -385,7 +386,7 @@ fn failed_transport(error: &tonic::transport::Error) -> FailedAttempt {
     while let Some(cause) = source {
         unsent |= cause.is::<ConnectError>();
         let cause_text = cause.to_string();
-        // An error's message often already includes that of its source.
+        // An error's message often already ends with the message of its source.
         if !story.ends_with(&cause_text) {
             story = format!("{story}: {cause_text}");
         }

@@ -20,9 +20,9 @@ use sqlx::postgres::PgConnectOptions;
 use crate::sql;
 use crate::sql::command::Kind;
 
-/// The agent's role on a server that it runs itself.
+/// The agent's role on a PostgreSQL server that the agent itself runs.
 pub const SUPERUSER: &str = "ctl_agent";
-/// The prefix of the log line that is written instead of a script that contains a password.
+/// A script that contains a password is not logged. A summary line with this prefix is logged instead.
 pub const ANNOUNCED: &str = "reeve-agent runs: ";
 /// The prefix of the `application_name` of a session that a person opens with `reeve-agent psql`. The person's OS user
 /// name follows, percent-encoded.
@@ -134,7 +134,7 @@ pub fn operation_of(script: &str) -> Option<String> {
 }
 
 /// If the script sets a password, returns SQL to run before the script. That SQL turns off the session's statement
-/// logging, so that the password is not logged. It then writes the script's changes to the log, with their literals
+/// logging, so that the password is not logged. It then logs the script's modifying statements, with their literals
 /// removed.
 pub(crate) fn announcement(script: &str) -> Option<String> {
     if !script.contains("PASSWORD '") {

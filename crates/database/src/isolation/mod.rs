@@ -88,8 +88,8 @@ impl CheckTarget<'_> {
 /// then chooses a nested loop that scans all roles for each membership. That takes seconds with a thousand tenants.
 const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
-/// Opens a new session for the checks. An older session may still show a setting's former value, and so hide a
-/// violation of the rule F12.
+/// Opens a new session for the checks. An older session may still show a setting's former value. The checks would then
+/// miss a change to a protected setting (isolation rule F12).
 pub async fn begin(server: &Server) -> Result<PgConnection, Error> {
     let mut session = server.control("postgres").await?;
     sqlx::raw_sql(AVOID_NESTED_LOOPS).execute(&mut session).await?;

@@ -20,7 +20,8 @@ macro_rules! tenant_of {
         )
     };
 }
-/// SQL that extracts the tenant's ID from the name of a tenant's database or side database.
+/// SQL that extracts the tenant's ID from a database's name. It also matches a side database, whose name is the
+/// tenant's ID with a `_new_…` or `_old_…` suffix.
 macro_rules! tenant_in {
     ($database:literal) => {
         concat!("substring(", $database, "::text from '^(t_[0-9a-f]{12})(?:_(?:new|old)_[0-9a-f]{16})?$')")
@@ -276,8 +277,9 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     server.fill(&streams::fill_subjects(&sql))
 }
 
-/// The queries for this server. A shared server uses only those queries of this module that check a tenant's own roles
-/// and database, and only for this cluster's tenants. The queries in `shared_server` replace the others.
+/// The queries to run on this server. A shared server runs the queries in `shared_server`. From this module, it runs
+/// only the queries that check a tenant's own roles and database. Those queries then cover only this cluster's
+/// tenants.
 fn queries(server: &Server) -> Vec<(Rule, &'static str)> {
     if !server.is_shared() {
         return CHECK_QUERIES.into();
@@ -340,8 +342,8 @@ pub async fn check(
         .fetch_all(&mut *session)
         .await?;
     all.extend(unknown.into_iter().map(|(of, kind, name)| {
-        // An object with a tenant's name is reported as orphaned, because it may belong to a tenant that this agent
-        // does not know yet. Any other object is reported as unknown.
+        // An object that is named like a tenant's object may belong to a tenant that this agent does not know yet.
+        // Such an object is reported as orphaned. Any other object is reported as unknown.
         let subject = match &of {
             Some(_) if kind == "database" => format!("{ORPHANED_DATABASE}{name}"),
             Some(_) => format!("{ORPHANED}{kind} {name}"),

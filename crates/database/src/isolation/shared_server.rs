@@ -185,7 +185,7 @@ pub(super) async fn open_databases(
     Ok(open.into_iter().map(finding).collect())
 }
 
-/// The database that a provider keeps for itself, and closes to all of its customer's roles.
+/// The database that a cloud provider reserves for itself. The customer's roles cannot connect to it.
 fn reserved_database(provider: &str) -> Option<&'static str> {
     match provider {
         "rds" | "aurora" => Some("rdsadmin"),

@@ -24,7 +24,7 @@ const EVENT_TRIGGERS: [&str; 4] = ["reeve_cdc_start", "reeve_cdc_end", "reeve_cd
 /// The streams' function, which runs as the admin account.
 const FUNCTIONS: [&str; 2] = [
     "_reeve_agent.cdc_follow_ddl()",
-    // The function of release 0.2. It is replaced when a stream next starts.
+    // Release 0.2 created the function under this name. It is replaced the next time a stream starts.
     "reeve_cdc_follow_ddl()",
 ];
 
@@ -38,7 +38,7 @@ pub(super) fn fill_subjects(sql: &str) -> String {
         .replace("{runs_as}", RUNS_AS)
 }
 
-/// The database of each stream, by the name of its slot. `None`: the registry has not sent its list of streams yet.
+/// Maps each stream's slot name to the stream's database. `None` if the registry has not sent its list of streams yet.
 pub struct Registered(pub Option<BTreeMap<String, String>>);
 
 impl Registered {
@@ -49,7 +49,8 @@ impl Registered {
         Registered(both.map(|(before, after)| before.into_iter().chain(after).collect()))
     }
 
-    /// Whether the subject of a finding is a stream's or a move's slot, in its tenant's database.
+    /// Whether a finding's subject names a slot that belongs to a stream or to a move. The slot must be in the
+    /// tenant's database.
     pub fn has_slot(&self, subject: &str) -> bool {
         let slot = subject.strip_prefix(SLOT);
         let slot = slot.and_then(|rest| rest.split_once(IN_DATABASE));

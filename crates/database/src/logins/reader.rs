@@ -22,7 +22,7 @@ const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtna
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
-/// Whether the role `$1` exists, and can connect if and only if the tenant's group role can.
+/// Whether the role `$1` exists and matches the tenant's group role: either both can connect, or neither can.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
     = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
 /// The warning for a server on which the admin account cannot fully restrict read-only logins. On such a server, the
@@ -37,7 +37,7 @@ pub enum Readiness {
     Ready(String),
     /// The reader role lacks some privileges. They cannot be granted yet, because a step is changing the database.
     Waiting,
-    /// The reader role has this privilege, which could change data.
+    /// The reader role could change data. The string names the privilege that allows the change.
     CanWrite(String),
 }
 

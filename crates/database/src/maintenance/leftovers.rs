@@ -21,13 +21,13 @@ use crate::schema::lock_retry::LockLimits;
 const MARK: &str = "reeve: left by an interrupted reindex";
 /// How long a cleanup waits for transactions.
 const CLEANUP_WAIT: Duration = Duration::from_secs(2);
-/// The minimum lock wait of each statement, once `CLEANUP_WAIT` has passed.
+/// Each statement may wait at least this long for a lock, even after `CLEANUP_WAIT` has passed.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 const INVALID: &str = "SELECT indexrelid::bigint FROM pg_catalog.pg_index WHERE NOT indisvalid";
 /// Finds the leftover copies. `$1` lists the indexes that were already invalid before the job, and `$2` is [`MARK`].
-/// An index is a leftover if it is named like a reindex's copy, and is either marked or newly invalid. A marked copy
-/// need not be invalid, because a `TRUNCATE` can make it valid.
+/// A leftover has a name that ends in `_ccnew` or `_ccold`, and is either marked or newly invalid. A marked copy
+/// counts even if it is valid, because a `TRUNCATE` can make an invalid index valid.
 const LEFTOVERS: &str = "SELECT pg_catalog.format('%I.%I', n.nspname, c.relname), i.indrelid::bigint \
     FROM pg_catalog.pg_index i \
     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \

@@ -52,7 +52,7 @@ impl Maintenance<'_> {
         self.job.kind() == Kind::Reindex && !self.job.full
     }
 
-    /// Processes the relations. If one fails, the rest still run, and the result is an error.
+    /// Maintains each relation. If one relation fails, the job continues with the others and then returns an error.
     pub async fn run(&self, session: &mut PgConnection) -> Result<Summary, Error> {
         let mut statements = self.statements(session).await?;
         let left = match self.job.kind() {
@@ -86,8 +86,8 @@ impl Maintenance<'_> {
                     let is_blocked = error.code() == "LOCK_TIMEOUT";
                     failures.push(format!("{}: {}", relation.name, explained(error)));
                     if is_blocked {
-                        // Stop here. The same transaction would block every other index, and each attempt would leave
-                        // an invalid copy.
+                        // A concurrent reindex stops here. The transaction that blocked this index would block the
+                        // remaining indexes too, and each attempt would leave an invalid copy.
                         if self.is_concurrent_reindex() {
                             break;
                         }
@@ -221,7 +221,7 @@ impl Maintenance<'_> {
     }
 }
 
-/// Adds an explanation to the SQLSTATEs that are common during maintenance.
+/// Explains the error, if its SQLSTATE is one that is common during maintenance.
 fn explained(error: Error) -> Error {
     let meaning = match error.code() {
         "XX001" | "XX002" => "the table or one of its indexes is damaged; follow the runbook DataDamaged",

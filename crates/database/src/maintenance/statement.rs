@@ -38,7 +38,7 @@ pub(super) struct Statements<'a> {
     /// Whether a statement is cancelled when it blocks the application. False if the user has agreed to block the
     /// application.
     pub gives_way: bool,
-    /// The process that most recently blocked the current or latest attempt.
+    /// The last process that was seen blocking the statement. It is reset at the start of each attempt.
     pub blocker: Option<String>,
 }
 

@@ -234,8 +234,9 @@ impl Masker {
     }
 }
 
-/// Whether a foreign key still matches after masking. A date rule with `by` takes its offset from another column. Two
-/// such dates still match only if the key also pairs their `by` columns.
+/// Whether a column and the column that it references still have equal values after masking. A shift rule with `by`
+/// derives its offset from another column. Two dates shifted in this way stay equal only if the foreign key also links
+/// their `by` columns.
 fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     match (own, other) {
         (
@@ -249,8 +250,8 @@ fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
     }
 }
 
-/// Raises the value in a dump's `setval` statement above every hashed id, so that new ids cannot collide with masked
-/// ones.
+/// Raises the value in a dump's `setval` statement, so that the sequence continues above every hashed id. New ids then
+/// cannot collide with masked ids.
 pub(crate) fn raise_sequence(statement: &str, highest: i64) -> Option<String> {
     let (name, value) = statement.rsplit_once(", ")?.0.rsplit_once(", ")?;
     let value: u64 = value.parse().ok()?;

@@ -10,8 +10,9 @@ const CYCLE_YEARS: i64 = 400;
 /// as a placeholder too.
 const PLACEHOLDERS: [&str; 2] = ["1900-01-01", "2099-12-31"];
 
-/// Whether a date is a placeholder. A bounded shift leaves placeholders unchanged. Their original value is easy to
-/// guess, so a shifted placeholder would reveal the offset. It could also land in a year that drivers cannot read.
+/// Whether a date is a placeholder. A shift rule with `bounded` leaves placeholders unchanged. Their original value is
+/// easy to guess, so a shifted placeholder would reveal the offset. A shifted placeholder could also fall in a year
+/// that drivers cannot read.
 pub(super) fn is_placeholder(value: &str) -> bool {
     let date = value.get(..10).unwrap_or_default();
     let has_long_year = value.bytes().take_while(u8::is_ascii_digit).count() > 4;

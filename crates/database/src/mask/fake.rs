@@ -1,4 +1,4 @@
-//! Invents a plausible value from the keyed hash of the real one.
+//! Generates a plausible fake value from the keyed hash of the real value.
 
 use reeve_domain::backup::mask::rules::Fake;
 

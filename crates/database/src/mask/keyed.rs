@@ -17,8 +17,8 @@ const TABLES_END: u32 = 0x2000;
 const CHINESE: (u32, u32) = (0x4e00, 0xa000);
 const KOREAN: (u32, u32) = (0xac00, 0xd780);
 
-/// Two alphabets of non-ASCII characters. The first has the lower-case letters that have exactly one upper-case form.
-/// The second has all other characters, except the upper-case forms of those letters.
+/// Two alphabets of non-ASCII characters. The first contains each lower-case letter that has exactly one upper-case
+/// form. Those upper-case forms are in neither alphabet. The second alphabet contains all remaining characters.
 static ALPHABETS: LazyLock<[Vec<char>; 2]> = LazyLock::new(|| {
     let all = || (0x80..TABLES_END).filter_map(char::from_u32);
     let letters: Vec<char> = all().filter(|c| upper_of(*c).is_some()).collect();
@@ -78,7 +78,8 @@ impl Key {
         Draws::new(*self, self.hash(purpose, value.as_bytes()))
     }
 
-    /// Permutes an integer within its sign and its [`band`]. The result is the same whatever the column's integer type.
+    /// Permutes an integer. The result has the same sign and lies in the same [`band`]. It does not depend on the
+    /// column's integer type.
     pub(super) fn integer(&self, text: &str, out: &mut String) -> Option<()> {
         let number: i64 = text.parse().ok()?;
         let magnitude = number.unsigned_abs();
@@ -99,7 +100,7 @@ impl Key {
         write!(out, "{}", i128::from(number.signum()) * i128::from(low + offset)).ok()
     }
 
-    /// The round function. A half has at most 32 bits, so all inputs fit in one `u64`.
+    /// The Feistel round function. `half` has at most 32 bits, so all inputs fit in one `u64`.
     fn round(&self, round: u8, bits: u32, half: u64) -> u64 {
         let word = half | (u64::from(round) << 32) | (u64::from(bits) << 40) | (u64::from(b'i') << 48);
         siphasher::sip::SipHasher13::new_with_key(&self.0).hash(&word.to_le_bytes())

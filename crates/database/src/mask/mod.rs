@@ -55,7 +55,7 @@ struct ColumnMasker {
     of_type: Type,
     /// The position of the column that determines how far a date or a number is shifted.
     by: Option<usize>,
-    /// The paths of the rule `json`.
+    /// The paths within the document, if the column has a `json` rule.
     paths: Option<json::Node>,
 }
 
@@ -63,7 +63,7 @@ struct ColumnMasker {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Problems {
     pub without_rule: Vec<String>,
-    /// One sentence for each rule that does not fit.
+    /// One sentence for each rule that does not fit the schema.
     pub unfit: Vec<String>,
 }
 

@@ -40,7 +40,7 @@ impl Capacity {
         }
     }
 
-    /// Checks that the settings fit the type. The error gives the reason.
+    /// Checks that the type can represent the noise's amount and bounds. The error gives the reason.
     pub(super) fn check(self, noise: &Noise) -> Result<(), &'static str> {
         let is_too_fine = |number: Decimal| self.decimals().is_some_and(|most| number.decimals() > most);
         let is_too_large = |number: Decimal| i128::from(number.0).abs() > self.largest(Decimal::SCALE);

@@ -211,7 +211,7 @@ impl Table {
         self.schema == "_reeve" && ["schema_migrations", "migration_progress"].contains(&self.name.as_str())
     }
 
-    /// The columns that a dump holds.
+    /// The columns whose values appear in a dump: all except the generated columns.
     pub fn stored(&self) -> impl Iterator<Item = &Attribute> {
         self.columns.iter().filter(|attribute| !attribute.is_generated)
     }

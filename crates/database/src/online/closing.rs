@@ -115,14 +115,14 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
     }
 }
 
-/// Fails if a person is connected to the tenant's database as the superuser. This applies to servers that the agent
-/// runs. Neither closing nor freezing the tenant would stop that session's writes.
+/// Fails if a person is connected to the tenant's database as the superuser. Neither closing nor freezing the tenant
+/// would stop that session's writes. This check is for servers that the agent runs itself.
 ///
 /// Ending the session would not help, because psql reconnects. An emergency session that begins later is refused;
 /// see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
-    // A person can change `application_name`, so do not search for the name of emergency sessions. Instead, count
-    // every superuser session whose `application_name` lacks the agent's mark.
+    // Do not look for the `application_name` that emergency sessions use, because a person can change that setting.
+    // Instead, count every superuser session whose `application_name` lacks the agent's mark.
     let sessions = || {
         let query = "SELECT pid FROM pg_stat_activity \
             WHERE datname = $1 AND usename = $2 AND backend_type = 'client backend' AND application_name !~ $3";
@@ -156,8 +156,8 @@ pub fn is_moving_query() -> String {
     )
 }
 
-/// Verifies that no login of the tenant can connect. A successful `REVOKE` does not prove that, because it raises only
-/// a warning if it has no effect. An administrator may also have granted `CONNECT` in another way.
+/// Verifies that none of the tenant's logins can connect. A successful `REVOKE` is no proof, because PostgreSQL raises
+/// only a warning when a `REVOKE` has no effect. An administrator may also have granted `CONNECT` in another way.
 async fn check_closed(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let query = "SELECT min(rolname::text) FROM pg_roles \
         WHERE rolname ~ $2 AND rolcanlogin AND has_database_privilege(oid, $1, 'CONNECT')";

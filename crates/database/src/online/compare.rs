@@ -30,7 +30,8 @@ use crate::progress::Progress;
 
 /// The error code for a copy that differs from its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
-/// Limits the list in a report line, because an operation's record truncates each such line at 400 bytes.
+/// The maximum size of a list in a report line. The entire line is truncated at 400 bytes when it is stored with the
+/// operation.
 pub(super) const LIST_BYTES_MAX: usize = 300;
 
 /// The maximum number of attempts to compare a table that keeps being truncated.
@@ -57,8 +58,8 @@ const ALWAYS: [(&str, &str); 6] = [
         "FROM pg_cast WHERE oid >= 16384 AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i')",
     ),
 ];
-/// Further edits for an import. They ignore owners and the roles of policies, which an import replaces with the
-/// tenant's roles.
+/// Further replacements for an import. They make the query ignore owners and the roles that policies name, because an
+/// import replaces both with the tenant's roles.
 const OF_IMPORT: [(&str, &str); 2] = [
     ("WHERE rolname = left(current_database(), 14)", "WHERE false"),
     ("unnest(p.polroles)::regrole::text", "''::text"),
@@ -258,8 +259,9 @@ async fn open_snapshots<S: Switch>(
     // Use a random name, because the slot of a cancelled attempt may still exist.
     let name = format!("{}_{:08x}", monitor.source.name(), rand::random::<u32>());
     let mut connection = monitor.source.replication().await?;
-    // The copy must not pass the slot's position, which is unknown until the slot exists. That position cannot be
-    // earlier than the current flush LSN, so apply changes only up to that LSN while the slot is created.
+    // The copy must not advance beyond the slot's position. That position is unknown until the slot exists, but it
+    // cannot be earlier than the current flush LSN. So while the slot is being created, apply changes only up to that
+    // LSN.
     let before = monitor.flushed().await?;
     monitor
         .reporter

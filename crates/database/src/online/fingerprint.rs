@@ -18,7 +18,7 @@ const FINGERPRINT: &str = include_str!("fingerprint.sql");
 pub struct Fingerprint(BTreeMap<String, String>);
 
 impl Fingerprint {
-    /// The fingerprint of the session's database, including the tables that this publication lists.
+    /// Reads the fingerprint of the session's database. It also covers the list of tables in `publication`.
     pub async fn read(session: &mut PgConnection, publication: &str) -> Result<Fingerprint, Error> {
         let query = sqlx::query_as(FINGERPRINT).bind(publication);
         let rows: Vec<(String, String)> = query.fetch_all(session).await?;

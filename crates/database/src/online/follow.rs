@@ -34,7 +34,8 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 
 const READ_ONLY: &str = "25006";
 
-/// Ends the slot's WAL sender. The source may not have noticed that the earlier connection was cut.
+/// Terminates the WAL sender that holds the slot. That sender may still be running if the source has not noticed that
+/// the earlier connection was cut.
 const END_SENDER: &str =
     "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1";
 

@@ -41,7 +41,7 @@ pub(super) struct Candidate {
     /// The table's current identity, if it must be replaced by `FULL`.
     pub former: Option<Former>,
     pub is_published: bool,
-    /// Why the table cannot be published, worded to follow its name.
+    /// Why the table cannot be published. The text continues a sentence that begins with the table's name.
     pub obstacle: Option<&'static str>,
 }
 
@@ -52,8 +52,8 @@ pub(super) struct Former {
     pub oid: i64,
     pub schema: String,
     pub table: String,
-    /// "default" or "nothing". An identity whose index was dropped is recorded as "nothing", because it behaves the
-    /// same.
+    /// "default" or "nothing". A `USING INDEX` identity whose index was dropped is recorded as "nothing", because it
+    /// behaves like `REPLICA IDENTITY NOTHING`.
     pub kind: String,
     /// The index's name if the identity was `USING INDEX`, and empty otherwise.
     pub index: String,

@@ -11,7 +11,8 @@ pub const PROGRESS: u8 = b'P';
 /// Begins the last message, which reports that the source is closed and the copy is complete. The rest is lines of
 /// text that list what the client has verified.
 ///
-/// The step cannot succeed without this message, so a client that has not sent it may safely reopen the source.
+/// The agent's step cannot succeed without this message. Until the client has sent it, the client may therefore safely
+/// reopen the source.
 pub const DONE: u8 = b'D';
 
 /// The step's error code if the client disconnects before it sends [`DONE`].

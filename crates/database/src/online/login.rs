@@ -1,7 +1,7 @@
 //! Manages the temporary login role with which a move writes the source's changes to the copy.
 //!
-//! The role has the same name as the copy's database, and the privileges of the tenant's own roles. Unlike the
-//! sessions of a restore, its sessions do not `SET ROLE` to the owner role, because they would then lose `BYPASSRLS`.
+//! The role is named after the copy's database, and has the privileges of the tenant's own roles. A restore switches
+//! to the tenant's owner role with `SET ROLE`. This role's sessions do not, because they would then lose `BYPASSRLS`.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use crate::server::capabilities::Capability;
 use crate::server::settings::SessionSettings;
 use crate::server::{self, Statement};
 
-/// How often to check whether terminated sessions have ended. The timeout of `pg_terminate_backend` is not used for
-/// that, because it waits in steps of 100 ms.
+/// How often to check whether terminated sessions have ended. `pg_terminate_backend` can wait for a session to end,
+/// but it checks only every 100 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 const ENDING_MAX: Duration = Duration::from_secs(10);
 
@@ -33,17 +33,18 @@ const END_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat
 /// The settings to put on the role, limited to those that the account can set. The isolation checks allow the same
 /// list.
 ///
-/// `deadlock_timeout` is low because a statement cancels a blocking autovacuum only after that time, and clients may be
-/// paused meanwhile. `pgaudit.role` is empty because the source has already audited each write. `transaction_timeout`
-/// is set here and not as a connection option, because servers before 17 would reject that option.
+/// If an autovacuum blocks a statement, PostgreSQL cancels the autovacuum only after `deadlock_timeout`. Clients may
+/// be paused during that wait, so the timeout is low. `pgaudit.role` is empty because the source has already audited
+/// each write. `transaction_timeout` is set here and not as a connection option, because servers before 17 would
+/// reject that option.
 const OPTIONAL_SETTINGS: &str = "SELECT format('%s = %L', name, value) \
     FROM (VALUES ('deadlock_timeout', '20ms'), ('pgaudit.role', ''), ('transaction_timeout', '0')) AS s (name, value) \
     WHERE CASE name WHEN 'transaction_timeout' THEN current_setting(name, true) IS NOT NULL \
         ELSE has_parameter_privilege(name, 'SET') END";
 
-/// Grants the table privileges that the login lacks. The privileges of the tenant's roles are not always enough: a
-/// migration may have revoked a privilege from a table's owner, and the tenant does not own extensions' configuration
-/// tables.
+/// Grants the table privileges that the login lacks. The privileges of the tenant's roles are not always enough. A
+/// migration may have revoked a privilege from a table's owner. Also, the tenant does not own the configuration tables
+/// of extensions.
 const GRANT_MISSING: &str = "DO $reeve$ DECLARE one regclass; BEGIN FOR one IN \
     SELECT c.oid FROM pg_class c WHERE c.relkind IN ('r', 'p', 'm') AND c.oid >= 16384 AND c.relpersistence <> 't' \
         AND (pg_has_role(current_database(), c.relowner, 'USAGE') OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)) \

@@ -187,7 +187,8 @@ struct Lag {
 
 impl Lag {
     fn measure(&mut self, now: Instant, flushed: u64, reached: u64, status: &mut MoveProgress) {
-        // A flush of whole pages may end inside a record, which the source cannot send yet.
+        // A flush that ends at a page boundary may end in the middle of a record. The source cannot send that record
+        // yet, so leave out the last page.
         let sendable = match flushed.is_multiple_of(WAL_PAGE_BYTES) {
             true => flushed.saturating_sub(WAL_PAGE_BYTES),
             false => flushed,

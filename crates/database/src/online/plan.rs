@@ -37,7 +37,8 @@ const OBSTACLES: &str = "SELECT what FROM pg_roles, LATERAL (VALUES
             'the source has fewer than two free WAL senders; raise max_wal_senders'),
         (to_regnamespace('_reeve_move') IS NOT NULL, 'the schema _reeve_move is reserved for Reeve; rename yours')
     ) AS checks (is_obstacle, what) WHERE rolname = current_user AND is_obstacle";
-/// Measuring a relation that is locked exclusively would block, so the planner's estimate is used for it instead.
+/// The size of the database, and the size of the data that is copied during the pause. Measuring an exclusively locked
+/// relation would block, so the query uses the planner's estimate for such a relation.
 const SIZES: &str = "SELECT pg_database_size(current_database()), (
     SELECT coalesce(sum(CASE WHEN oid IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock')
         THEN relpages::bigint * current_setting('block_size')::bigint ELSE pg_total_relation_size(oid) END), 0)::bigint

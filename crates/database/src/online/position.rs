@@ -67,7 +67,7 @@ impl Token {
         Token::require(session, script).await
     }
 
-    /// Stores a position outside a transaction.
+    /// Stores a new position. Call this when no transaction is open.
     pub(super) async fn advance(&self, session: &mut PgConnection, lsn: u64) -> Result<(), Error> {
         Token::require(session, self.set_lsn(lsn)).await
     }

@@ -35,7 +35,7 @@ const LOCK_PAUSE: Duration = Duration::from_secs(1);
 /// How long to wait for a lock that autovacuum may hold. PostgreSQL cancels a blocking autovacuum after
 /// `deadlock_timeout`, so this is longer than that setting's default.
 const VACUUM_TIMEOUT: &str = "2s";
-/// How long `create` and `remove` keep trying without getting a lock.
+/// `create` and `remove` give up if they cannot lock any of the remaining tables for this long.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(600);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(15);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
@@ -43,12 +43,12 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// Takes a session-level advisory lock. Every attempt takes this lock, so a new attempt waits if an abandoned attempt
 /// is still running a statement. The two keys spell "reev" and "move" in ASCII.
 const EXCLUDE_OTHERS: &str = "SET lock_timeout = '10s'; SELECT pg_advisory_lock(1919247734, 1836021349)";
-/// The moves' publications. A tenant could create a publication with such a name too, so the owner must be `$1`. On a
-/// server that Reeve does not manage, `$1` is NULL and any owner counts.
+/// Lists the publications of moves. A tenant could also create a publication named `reeve_move_…`, so the query
+/// requires the owner to be `$1`. On a server that Reeve does not manage, `$1` is NULL and any owner counts.
 const PUBLICATIONS: &str = "SELECT pubname::text, obj_description(oid, 'pg_publication') FROM pg_publication \
     WHERE starts_with(pubname, 'reeve_move_') AND coalesce(pg_get_userbyid(pubowner) = $1, true) ORDER BY 1";
-/// The databases with publications of moves or change streams. `pg_shdepend` is a shared catalog, so no tenant's
-/// database has to be opened.
+/// Lists the databases in which a move or a change stream has a publication. The query reads the shared catalog
+/// `pg_shdepend`, so it needs no connection to any tenant's database.
 const DATABASES: &str = "SELECT d.datname::text, array_agg(s.objid::bigint ORDER BY s.objid) \
     FROM pg_shdepend s JOIN pg_database d ON d.oid = s.dbid \
     WHERE s.classid = 'pg_publication'::regclass AND s.refobjid = to_regrole({owner}) AND d.datallowconn GROUP BY 1";
@@ -229,8 +229,8 @@ async fn unpublished(session: &mut PgConnection, name: &str) -> Result<Vec<Candi
     Ok(candidates)
 }
 
-/// Adds the tables to the publication. Each gets its own transaction, so that this session cannot be part of a
-/// deadlock.
+/// Adds the tables to the publication. Each table gets its own transaction. The session thus never holds one table's
+/// lock while it waits for another's, which could deadlock.
 async fn publish(
     session: &mut PgConnection,
     name: &str,
@@ -328,8 +328,9 @@ async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> R
     if run_unless_locked(session, attempt.clone()).await? {
         return Ok(true);
     }
-    // The blocker may be autovacuum. PostgreSQL cancels it if we wait long enough for this weaker lock, which blocks no
-    // reads or writes. Release that lock before retrying, because upgrading a lock can deadlock.
+    // The blocker may be autovacuum, which PostgreSQL cancels once a session has waited long enough for its lock. Do
+    // that waiting with a `SHARE UPDATE EXCLUSIVE` lock, which blocks no reads or writes. Release that lock before
+    // retrying, because upgrading a lock can deadlock.
     let cancel_vacuum =
         format!("{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT", begin(VACUUM_TIMEOUT));
     Ok(run_unless_locked(session, cancel_vacuum).await? && run_unless_locked(session, attempt).await?)

@@ -69,8 +69,8 @@ pub struct Slot {
     pub limit_bytes: Option<u64>,
 }
 
-/// Creates the move's slot, replacing any slot from an earlier attempt. PostgreSQL first waits for all open
-/// transactions that have written, in any database.
+/// Creates the move's slot, replacing any slot from an earlier attempt. PostgreSQL first waits for the open write
+/// transactions in all databases to end.
 pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> {
     remove(source).await?;
     let name = source.checked_name()?;
@@ -92,11 +92,13 @@ pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> 
     Err(Error::retry(TABLE_LOCKED, why))
 }
 
-/// Locks the tables in the snapshot. Returns false if a lock is unavailable, or if a table was truncated or rewritten
-/// since the snapshot and so looks empty in it.
+/// Opens a transaction that uses the snapshot, and locks the tables. Returns false if a lock is unavailable. Also
+/// returns false if a table was truncated or rewritten after the snapshot, because the snapshot then shows that table
+/// as empty.
 ///
-/// It never waits for a lock, because that could cause a deadlock, in which PostgreSQL may cancel the tenant's
-/// statement. Materialized views are not locked: any that are refreshed meanwhile are copied again at the switch.
+/// The function never waits for a lock. Waiting could cause a deadlock, which PostgreSQL may resolve by cancelling the
+/// tenant's statement. Materialized views need no lock, because a view that is refreshed meanwhile is copied again at
+/// the switch.
 async fn lock_in_snapshot(
     session: &mut PgConnection,
     snapshot_id: &str,

@@ -15,11 +15,11 @@ use crate::server::{BULK_LOCK_TIMEOUT, Server, connect, foreign};
 
 /// The prefix of the name of a move's slot and publication. The rest is the operation's id, as 16 hex digits.
 pub const PREFIX: &str = "reeve_move_";
-/// The `application_name` of the sessions on a foreign server.
+/// The `application_name` of the sessions on a foreign server, which is a server that Reeve does not manage.
 pub const APPLICATION_NAME: &str = "reeve-import";
 
-/// Settings for a foreign server, which is one that Reeve does not manage. The server keeps a lost client's temporary
-/// slot until it notices that the client is gone. The keepalives make it notice within minutes.
+/// Settings for sessions on a foreign server. If a connection is lost, the server keeps its temporary slot until the
+/// server detects the loss. With these TCP keepalives, that takes only a few minutes.
 const FOREIGN_SETTINGS: [(&str, &str); 4] = [
     ("tcp_keepalives_idle", "60"),
     ("tcp_keepalives_interval", "10"),

@@ -118,7 +118,8 @@ impl Stream {
                 Some(Received::Keepalive(lsn)) => self.reached = self.reached.max(lsn),
                 Some(Received::TooLarge(_)) => return Err(row_too_large()),
                 None => {
-                    // If the WAL contains no published changes, the source sends nothing. Ask for its position instead.
+                    // If the WAL contains no published changes, the source sends nothing. Request a keepalive, which
+                    // reports the source's position.
                     let asks = !self.is_in_transaction && !has_asked;
                     has_asked |= asks;
                     if Instant::now() >= until || !self.read(until, asks).await? {

@@ -1,12 +1,12 @@
 //! Parses the `CHECK` constraints of one column, as `pg_get_constraintdef` prints them.
 //!
-//! Only numeric bounds and lists of allowed values are recognized. Other constraints are ignored here, but the check
-//! of the rules still reports their columns as not checked.
+//! Only numeric bounds and lists of allowed values are recognized. Other constraints are ignored here. `Masker::check`
+//! still lists their columns as unchecked.
 
 use reeve_domain::backup::mask::rules::Decimal;
 
-/// The lowest and the highest allowed value that have at most `decimals` decimal places. Both are inclusive: with one
-/// decimal place, `> 0.5` gives 0.6.
+/// The lowest and highest values that the constraints allow, for numbers with `decimals` decimal places. Both bounds
+/// are inclusive. For example, with one decimal place, `> 0.5` gives 0.6.
 pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<Decimal>, Option<Decimal>) {
     let step = 10i64.pow((Decimal::SCALE - decimals).max(0).unsigned_abs());
     let (mut lows, mut highs) = (Vec::new(), Vec::new());
@@ -22,7 +22,7 @@ pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<
         };
         let (below, above) = (number.div_euclid(step) * step, -(-number).div_euclid(step) * step);
         match operator {
-            // A bound of zero is unnecessary, because noise keeps the sign.
+            // A bound of zero is unnecessary, because a noise rule never changes a value's sign.
             _ if number == 0 => {}
             ">=" => lows.push(above),
             ">" => lows.push(below + step),

@@ -33,7 +33,7 @@ empty = []
 # Judging by names, the tables below hold no personal data. To keep one, remove its # and delete its section below.
 [keep]
 "#;
-/// The history tables of the migration tools that Reeve runs only as external commands.
+/// Reeve runs some migration tools only as external commands. These are the history tables of those tools.
 const OTHER_HISTORIES: [&str; 7] = [
     "alembic_version",
     "ar_internal_metadata",

@@ -24,8 +24,8 @@ const STATUSES: [&str; 24] = [
     "loai", "donvi",
 ];
 const CODE_SYSTEMS: [&str; 9] = ["icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg"];
-/// With one of these words, a name that ends in `code` refers to a classification, as in `diagnosis_code`. Other
-/// codes, such as `patient_code`, may identify a person.
+/// A name that contains one of these words and ends in `code` refers to a classification, as in `diagnosis_code`.
+/// Other codes, such as `patient_code`, may identify a person.
 const CLASSIFIED: [&str; 7] = ["diagnosis", "procedure", "drug", "country", "error", "reason", "result"];
 const BIRTH: [&str; 7] = ["birth", "born", "dob", "birthday", "birthdate", "ngaysinh", "namsinh"];
 const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];

@@ -38,7 +38,8 @@ pub(super) struct Relations<'a> {
     pub(super) person: Option<Place<'a>>,
     /// The table of people, and the tables that refer to it directly or indirectly.
     of_person: BTreeSet<&'a str>,
-    /// The tables with no sign of personal data, either in themselves or in the tables that they refer to.
+    /// The tables that show no sign of personal data. A table is excluded if it refers to a table that shows such a
+    /// sign.
     pub(super) impersonal: BTreeSet<&'a str>,
     pub(super) code_tables: BTreeSet<&'a str>,
 }
@@ -111,8 +112,9 @@ impl<'a> Relations<'a> {
             };
             return Some(Subject { column: &link.from.column.name, is_person: true, doubt });
         }
-        // No column refers to a person directly, so shift by a parent row or by the row's own key. With a single offset
-        // for the whole table, one known date would reveal all the others.
+        // No column refers to a person directly, so derive the offset from a parent row's key or from the row's own
+        // key. Avoid a single offset for the entire table, because one known date would then reveal all the other
+        // dates.
         let is_towards_person = |link: &&Link| link.from.not_null && self.of_person.contains(link.to.0);
         let parent = links.iter().find(is_towards_person).map(|link| link.from);
         let mut ids = self.schema.tables[table].stored();
@@ -180,15 +182,15 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// Guesses the key column of the table of people. It picks the key that the most tables with dates refer to, and
-    /// prefers a table that describes people.
+    /// Guesses the table of people and its key column. A key scores points for each table that refers to it and has
+    /// date columns. A table whose name or columns suggest people is preferred.
     fn find_person(&self) -> Option<Place<'a>> {
         let mut scores: BTreeMap<Place, usize> = BTreeMap::new();
         for (table, links) in &self.links {
             let has_dates = self.schema.tables[*table].stored().any(|column| kind(column) == Kind::Date);
             for link in links.iter().filter(|link| link.to.0 != *table) {
-                // A row usually belongs to one person. If it has several links to the same table, that table more
-                // likely lists codes or places.
+                // A row usually belongs to one person. If a row has several links to the same table, that table
+                // probably lists codes or places rather than people.
                 let is_only = links.iter().filter(|other| other.to == link.to).count() == 1;
                 let weight = usize::from(has_dates && is_only) * if link.from.not_null { 3 } else { 1 };
                 *scores.entry(link.to).or_default() += weight;

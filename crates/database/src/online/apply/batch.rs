@@ -31,8 +31,8 @@ pub(super) struct Batch {
     /// The changes that are not in `script` yet, so that later changes can still merge with them. The key is the
     /// table's OID on the source.
     open: BTreeMap<u32, Changes>,
-    /// The table of the most recent change, and whether that table's changes must stay in order with those of other
-    /// tables.
+    /// The OID of the table that changed most recently, and a flag. If the flag is set, that table's changes must not
+    /// be reordered with changes to other tables.
     last: Option<(u32, bool)>,
     bytes: usize,
 }
@@ -101,7 +101,7 @@ impl Batch {
                 }
             }
         }
-        // This order frees each unique value before another row takes it.
+        // Run deletes first and inserts last, so that a value in a unique index is freed before another row reuses it.
         let kinds: [(statements::Build, Vec<Change>); 4] = [
             (statements::delete, deleted),
             (statements::replace, replaced),

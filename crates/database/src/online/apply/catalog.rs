@@ -40,7 +40,7 @@ pub(super) struct Column {
     pub type_name: String,
     is_generated: bool,
     pub is_always_identity: bool,
-    /// The column's type is quick to compare, and usually has many distinct values.
+    /// Whether the column's type is quick to compare and usually has many distinct values.
     pub is_cheap: bool,
 }
 
@@ -70,7 +70,7 @@ pub(super) struct Table {
     pub definition: Arc<Definition>,
     /// The number of values in each tuple that the source sends.
     pub width: usize,
-    /// The columns, excluding generated ones, which the copy computes.
+    /// The columns to write. Generated columns are left out, because the copy computes them itself.
     pub columns: Vec<Column>,
     /// The position of each of `columns` in the source's tuples.
     pub row_fields: Vec<usize>,

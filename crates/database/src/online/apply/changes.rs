@@ -1,8 +1,8 @@
 //! Merges the changes of one table into their net effect on each row.
 //!
-//! Keys are compared as text, although equal values such as `1.0` and `1.00` can have different texts. This is correct
-//! because PostgreSQL sends the old key whenever the key's bytes change. A row can therefore always be tracked by the
-//! exact text of its key.
+//! Keys are compared as text, although equal values such as `1.0` and `1.00` can have different texts. Comparing text
+//! is still correct, because PostgreSQL sends the old key whenever the key's bytes change. A row can therefore always
+//! be tracked by the exact text of its key.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) struct Change {
 pub(super) struct Changes {
     pub table: Arc<Table>,
     pub all: Vec<Change>,
-    /// Covers the rows that still exist after these changes. Maps each row's new key to the row's index in `all`.
+    /// Maps a row's new key to the row's index in `all`. Deleted rows have no entry.
     present: HashMap<Values, usize>,
 }
 

@@ -82,7 +82,7 @@ impl Applier {
         })
     }
 
-    /// The position that is durably stored in the copy.
+    /// The source's LSN up to which changes are durably stored in the copy.
     pub fn position(&self) -> u64 {
         self.stored
     }

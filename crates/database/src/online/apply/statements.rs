@@ -16,7 +16,7 @@ use crate::identifiers::quoted;
 pub(super) const CHANGES: &str = "pg_temp._reeve_changes";
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
-/// Builds the statement with the given index in the script.
+/// A function that builds one statement. Its `usize` argument is the statement's index in the script.
 pub(super) type Build = fn(&Table, usize, &[Change]) -> String;
 
 pub(super) fn insert(table: &Table, part: usize, _: &[Change]) -> String {
@@ -168,7 +168,7 @@ fn kept_places(changes: &[Change]) -> BTreeSet<usize> {
     changes.iter().flat_map(|change| &change.kept).copied().collect()
 }
 
-/// An expression for a column's new value. It gives `former` if a change keeps the column's current value.
+/// An SQL expression for a column's new value. It evaluates to `former` for a change that leaves the column unchanged.
 fn new_value(table: &Table, place: usize, former: Option<String>) -> String {
     let value = value(table, "new", place);
     match former {

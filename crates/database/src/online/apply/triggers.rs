@@ -25,7 +25,7 @@ type Object = (i64, String, String, bool);
 #[must_use = "call `run` before the transaction commits"]
 pub struct Suspended(BTreeMap<String, String>);
 
-/// The objects that must be off while changes are applied, by their table's OID.
+/// The objects that must be disabled while streamed changes are applied, keyed by their table's OID.
 pub(super) struct Triggers(HashMap<i64, Vec<(String, String)>>);
 
 /// Disables the objects of these tables in the open transaction, so that rows can be copied into them. The names must

@@ -44,7 +44,7 @@ pub(super) struct Writer {
     path: SearchPath,
     triggers: Triggers,
     state: State,
-    /// The last committed position.
+    /// The source's LSN that was stored by the last commit.
     pub position: u64,
 }
 
@@ -73,8 +73,8 @@ impl Writer {
         Ok((writer, catalog))
     }
 
-    /// Writes the parts. With `commit_at`, it also stores that position and commits. The writer must not be used after
-    /// an error.
+    /// Runs the statements in `parts`. If `commit_at` is set, also stores that LSN and commits. The writer must not be
+    /// used after an error.
     pub(super) async fn write(&mut self, parts: Vec<Part>, commit_at: Option<u64>) -> Result<(), Error> {
         let mut suspended = match (std::mem::replace(&mut self.state, State::Idle), commit_at) {
             (State::Lent, _) => return Err(out_of_order()),

@@ -23,8 +23,9 @@ const STAGED: &str = "WITH RECURSIVE staged AS (
             JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass))
     SELECT view::bigint, view::regclass::text FROM reads GROUP BY view ORDER BY count(*), 1";
 
-/// The views that an interrupted attempt left pointing at a staging table. They are found by the `query_OID` tables
-/// that hold their original queries. Only tables that a superuser owns count, so a tenant cannot forge such a table.
+/// Finds the views that still point at a staging table because an earlier attempt was interrupted. Each such view has
+/// a `query_OID` table that holds its original query. That table must be owned by a superuser, so a tenant cannot
+/// forge it.
 const INTERRUPTED: &str = "SELECT substr(relname, 7)::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
     JOIN pg_roles r ON r.oid = relowner AND r.oid = nspowner \
     WHERE nspname = current_database() AND relname ~ '^query_[0-9]+$' AND relkind = 'r' AND rolsuper";
@@ -65,8 +66,8 @@ pub(super) async fn fill(
     let interrupted: Vec<i64> = sqlx::query_scalar(INTERRUPTED).fetch_all(&mut *session).await?;
     let mut statements = unstage(&interrupted);
     statements.push(format!("CREATE SCHEMA {schema}"));
-    // Give the tenant's group role access to the staging tables. A view belongs either to the group role or to the
-    // tenant's owner role, which is a member of the group role, so this covers both.
+    // Give the tenant's group role access to the staging tables. A view is owned either by the group role or by the
+    // tenant's owner role. The owner role is a member of the group role, so one grant covers both cases.
     let group = Ident::of(side.tenant).quoted();
     let mut copies = Vec::new();
     for (oid, name) in &views {
@@ -97,7 +98,7 @@ async fn refresh(
         return Ok(());
     }
     // The refresh may have failed because PostgreSQL 17 and later ignore the session's `search_path` during a
-    // refresh. Retry with the path set on every function. That is slow, so the first attempt skips it.
+    // refresh. Retry with the path set on every function. Setting it there is slow, so only the retry does it.
     run(session, "BEGIN".to_owned()).await?;
     let undo = path.lend_to_functions(session).await?;
     match attempt(session, format!("{script}; {}; COMMIT", undo.join("; "))).await? {

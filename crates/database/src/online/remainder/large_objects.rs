@@ -15,8 +15,8 @@ const BATCH: usize = 500;
 const PIECE_BYTES: i32 = 1 << 20;
 
 const ALL: &str = "SELECT oid::bigint FROM pg_largeobject_metadata";
-/// Computes a version for each large object from the `xmin` of its pages. Every write changes the version, which is
-/// quicker to compute than a hash of the contents.
+/// Computes a version for each large object from the `xmin` of its pages. Every write changes the version. A version
+/// is quicker to compute than a hash of the contents.
 const VERSIONS: &str = "SELECT m.oid::bigint, hashtextextended(concat(m.xmin, ' ', ( \
         SELECT sum(hashtextextended(concat(pageno, ' ', p.xmin), 0)) FROM pg_largeobject p WHERE loid = m.oid)), 0) \
     FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::bigint[]::oid[])";

@@ -27,13 +27,14 @@ use crate::progress::Progress;
 pub(super) struct Remainder {
     sides: Sides,
     tables: Tables,
-    /// For each materialized view, the source version that the target has.
+    /// Maps each materialized view's OID to the version that the view had on the source when it was last copied.
     views: BTreeMap<i64, String>,
     large_objects: LargeObjects,
     unchecked: BTreeSet<String>,
 }
 
-/// Sessions that read both sides. Writes go through the applier, so that a superseded attempt cannot write.
+/// The sessions that read the source and the target. All writes go through the applier instead, because its fencing
+/// token keeps a superseded attempt from writing.
 struct Sides {
     source: PgConnection,
     target: PgConnection,
@@ -41,8 +42,9 @@ struct Sides {
 }
 
 impl Remainder {
-    /// Opens the sessions, and lists the relations to copy. A relation that the target lacks is an error, unless
-    /// `accepts_lost_rows` is set. In that case it is skipped, and the comparison has already reported it.
+    /// Opens the sessions, and lists the relations to copy. Fails if the target lacks one of the relations. If
+    /// `accepts_lost_rows` is set, such a relation is skipped instead. The comparison has already reported it as
+    /// missing.
     pub(super) async fn open(
         source: &Source,
         target: &PgConnectOptions,
@@ -116,7 +118,8 @@ impl Remainder {
         }
         let copied = self.large_objects.copy(sides, applier).await;
         copied.map_err(|error| error.of("cannot copy large objects"))?;
-        // Sequences come last, since a tenant's function may have advanced one on the target.
+        // Copy the sequences last. The steps above can run a tenant's function, which may advance a sequence on the
+        // target.
         let copied = sequences::copy(sides, applier, &self.tables.sequences).await;
         copied.map_err(|error| error.of("cannot copy sequences"))
     }

@@ -47,10 +47,10 @@ pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<
     Ok(query.fetch_all(&mut sides.source).await?)
 }
 
-/// Copies a materialized view's rows to a staging table, unless the target's view already has them.
+/// Copies a materialized view's rows to a staging table, unless the target's view already has the same rows.
 ///
 /// If reading the source's view could run the tenant's code as the dump role, the target's view is refreshed instead.
-/// The function returns false if that refresh populated the view, because its rows were not compared with the source.
+/// If that refresh populates the view, its rows are not compared with the source, and the function returns false.
 pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &Table) -> Result<bool, Error> {
     let (name, read) = (view.quoted(), select(view, &view.quoted()));
     let relation =

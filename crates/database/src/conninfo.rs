@@ -7,8 +7,9 @@ use std::net::Ipv6Addr;
 use percent_encoding::percent_decode_str;
 
 const SCHEMES: [&str; 2] = ["postgres", "postgresql"];
-/// The parameters whose values may contain an unencoded `@`. Anywhere else after the user and password, an `@` suggests
-/// that the password was not encoded and was split in the wrong place.
+/// The query parameters whose values may contain an unencoded `@`. An `@` in any other parameter, or in the URL's
+/// address or path, is refused. Such an `@` suggests that the password was not percent-encoded, and that the URL was
+/// split in the wrong place.
 const MAY_HOLD_AT: [&str; 11] = [
     "application_name",
     "dbname",
@@ -27,8 +28,8 @@ const MAY_HOLD_AT: [&str; 11] = [
 pub struct ConnInfo {
     /// Decoded names and values, in the order of the string. A URL's parts have libpq's names, such as `dbname`.
     ///
-    /// A word without `=` is a value with an empty name. Do not show an unknown name in a message: it may be a fragment
-    /// of a password.
+    /// An item without `=` is stored as a value with an empty name. Do not show an unknown name in a message, because
+    /// it may be a fragment of a password.
     pub parameters: Vec<(String, String)>,
     /// Whether the string begins with a scheme.
     pub is_url: bool,
@@ -60,7 +61,7 @@ enum Syntax {
 impl ConnInfo {
     /// Parses a URL, a JDBC URL, `[USER@]HOST[:PORT]`, or `host=… user=…`.
     ///
-    /// Unlike libpq, it accepts surrounding quotes, upper case, and an unencoded `@` or `%` in the login.
+    /// Unlike libpq, it accepts surrounding quotes, upper case, and an unencoded `@` or `%` in the user or password.
     pub fn parse(text: &str) -> Result<ConnInfo, Error> {
         let text = unquote(text.trim());
         let is_keywords = text.find(['=', ':', '?', '@']).is_some_and(|at| text[at..].starts_with('='));
@@ -78,7 +79,7 @@ impl ConnInfo {
         parse_url(text, Syntax::Libpq)
     }
 
-    /// Removes a parameter, and returns its last value unless that is empty.
+    /// Removes every occurrence of a parameter, and returns the last value. Returns `None` if that value is empty.
     pub fn take(&mut self, name: &str) -> Option<String> {
         let last = self.parameters.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.clone());
         self.parameters.retain(|(known, _)| known != name);

@@ -1,6 +1,7 @@
 //! Errors from PostgreSQL and the operating system.
 //!
-//! They never contain a statement, a DETAIL or a value, which may be a tenant's data.
+//! These errors never contain a statement, PostgreSQL's DETAIL field or a value, because any of those may hold a
+//! tenant's data.
 
 use std::io;
 
@@ -79,7 +80,7 @@ fn is_transient(code: &str) -> bool {
         || code == "55006"
 }
 
-/// For an error that persists until an operator acts, a message that gives the cause and the fix.
+/// Returns a message with the cause and the fix, if `code` is an error that persists until an operator acts.
 fn remedy(code: &str) -> Option<&'static str> {
     match code {
         agent_schema::NAME_IS_TAKEN => {

@@ -52,7 +52,7 @@ impl Ident {
         Some((Ident::login(&tenant, access, &id), tenant, access))
     }
 
-    /// Whether `name` is a role that some tenant has only for personal logins or for dumps.
+    /// Whether `name` is a tenant role that exists only for personal logins or for dumps.
     pub fn is_for_logins(name: &str) -> bool {
         let tenant = ["_read", "_login", "_dump"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
         tenant.is_some_and(|tenant| TenantId::parse(tenant).is_ok()) || Ident::parse_login(name).is_some()
@@ -112,8 +112,8 @@ pub fn ours(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }
 
-/// Marks a tenant's SQL as safe. Use it also for other SQL that runs in the same session. The session must use the
-/// tenant's own migration role, never a superuser.
+/// Marks SQL that a tenant wrote as safe to run. Also use this function for any other SQL that runs in the same
+/// session. The session must use the tenant's own migration role, never a superuser.
 pub fn tenants_own(sql: String) -> AssertSqlSafe<String> {
     AssertSqlSafe(sql)
 }

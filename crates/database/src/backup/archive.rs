@@ -1,7 +1,7 @@
 //! Reads an archive in `pg_dump`'s custom format from a stream: the table of contents, then the blocks of data.
 //!
-//! Reeve restores dumps itself, because `pg_restore` is not flexible enough. It forces its own `search_path`, restores
-//! from a stream with only one job, and skips an entire table because of one bad row.
+//! Reeve restores dumps itself, because `pg_restore` is not flexible enough. `pg_restore` forces its own
+//! `search_path`, uses only one job when it reads a stream, and skips an entire table because of one bad row.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -62,8 +62,8 @@ pub enum Block {
 /// An archive that is being read from a stream.
 pub struct Archive<'a> {
     pub entries: Vec<Entry>,
-    /// The encoding of the rows, if it is not UTF-8. Until [`Archive::convert`] is called, each character in an entry's
-    /// texts represents one undecoded byte.
+    /// The encoding of the rows, if it is not UTF-8. In that case, each character in an entry's strings represents one
+    /// undecoded byte until [`Archive::convert`] is called.
     pub encoding: Option<String>,
     chunks: futures::stream::Fuse<Chunks<'a>>,
     current: Bytes,
@@ -94,7 +94,7 @@ impl<'a> Archive<'a> {
         for _ in 0..header.entry_count {
             let entry = archive.read_entry(header).await?;
             if entry.kind == "ENCODING" {
-                // SQL_ASCII does not specify an encoding. Bytes that are not valid UTF-8 are refused.
+                // SQL_ASCII does not specify an encoding, so such a dump is read as UTF-8. Invalid bytes are refused.
                 let name = entry.create.split('\'').nth(1);
                 let other = name.filter(|name| !["UTF8", "SQL_ASCII"].contains(name));
                 archive.encoding = other.map(str::to_owned);
@@ -218,7 +218,7 @@ impl<'a> Archive<'a> {
         }
     }
 
-    /// Parses the header or an entry. If its bytes have not all arrived, waits for the missing ones and starts again.
+    /// Parses the header or an entry. If some of its bytes have not arrived yet, waits for them and parses again.
     async fn parse<T>(
         &mut self,
         read: impl Fn(&mut dyn Read) -> Result<T, pg_dump::Error>,
@@ -277,7 +277,7 @@ fn refusal(error: pg_dump::Error) -> Error {
     }
 }
 
-/// Rewrites the header of an uncompressed archive to declare gzip compression and this many entries.
+/// Rewrites the header of an uncompressed archive to declare gzip compression, and sets its entry count to `entries`.
 pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     let mut header = [&header[..header.len() - 5], &int_bytes(entries.into())[..]].concat();
     // Since format 1.15, the compression method has its own byte. Earlier formats store a compression level as a sign
@@ -315,7 +315,7 @@ pub fn piece(bytes: &[u8]) -> Vec<u8> {
     [&int_bytes(bytes.len() as i64)[..], bytes].concat()
 }
 
-/// Takes the marker off the end of a table's rows.
+/// Removes the [`END_OF_ROWS`] marker from the end of a table's rows.
 pub fn strip_end_of_rows(rows: &mut Vec<u8>) {
     let length = rows.iter().rposition(|byte| *byte != b'\n').map_or(0, |at| at + 1);
     if let Some(before @ ([] | [.., b'\n'])) = rows[..length].strip_suffix(b"\\.") {

@@ -25,8 +25,8 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// The number of rows, if they were masked. Masked rows cannot be compared with the backup. If such a row could
-    /// not be inserted, the restore reports it, but this comparison does not.
+    /// The number of rows that were loaded, if they were masked. Masked rows cannot be compared with the backup, so
+    /// this comparison does not notice a missing row. The restore itself reports any row that it could not insert.
     pub masked_rows: Option<u64>,
 }
 
@@ -190,7 +190,8 @@ async fn compare_hashes(
     Ok(rows)
 }
 
-/// Adds a difference that loses the data of `rows` rows. An empty table loses only its definition.
+/// Reports a missing relation or column. `rows` is the relation's row count in the backup. If that count is zero, no
+/// data was lost, so the loss is reported as a difference in definitions only.
 fn add_loss(object: &str, what: &str, rows: u64, differences: &mut Differences) {
     match rows {
         0 => differences.add(object, what),

@@ -25,7 +25,8 @@ pub struct Differences {
     pub refreshed: Vec<String>,
 }
 
-/// One line for each object. Only an object's first difference is kept, because it is the cause of the others.
+/// One line for each object. Only an object's first difference is kept, because its later differences are consequences
+/// of the first.
 #[derive(Default)]
 struct Lines {
     lines: Vec<String>,
@@ -40,7 +41,7 @@ impl Differences {
         self.all.add(object, &what);
     }
 
-    /// Adds rows or large objects that differ or are missing.
+    /// Adds a difference in data: rows or large objects that differ or are missing.
     pub fn add_rows(&mut self, object: &str, what: impl std::fmt::Display) {
         self.all.add(object, &what);
         self.of_rows.add(object, &what);
@@ -120,7 +121,8 @@ impl Lines {
     }
 }
 
-/// Joins as many lines as fit in `bytes_max`, but at least one. Ends with the number of lines that were left out.
+/// Joins as many lines as fit in `bytes_max`, but at least one. If lines were left out, the result ends with their
+/// count.
 pub fn list(lines: &[String], bytes_max: usize) -> String {
     let mut bytes = 0;
     let fitting = lines.iter().take_while(|line| {
@@ -134,8 +136,8 @@ pub fn list(lines: &[String], bytes_max: usize) -> String {
     }
 }
 
-/// Normalises a name for comparison. PostgreSQL versions quote different keywords, and `pg_dump` spaces a function's
-/// arguments differently.
+/// Normalises a name for comparison. Quotes are removed, because PostgreSQL versions differ in which keywords they
+/// quote. Spaces after commas are removed, because `pg_dump` and the server format a function's arguments differently.
 pub(crate) fn key(name: &str) -> String {
     name.replace('"', "").replace(", ", ",")
 }

@@ -32,7 +32,8 @@ const POLL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(5)]
 
 const LEDGER: &str = "_reeve.schema_migrations";
 
-/// The tables that a dump holds. Each row has a table's name, its narrowest column, and a sorted list of its columns.
+/// Lists the tables that a dump includes. Each result row has a table's name, its narrowest column, and a sorted list
+/// of its columns.
 const TABLES: &str = "
     SELECT format('%I.%I', n.nspname, c.relname) COLLATE \"C\",
         (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
@@ -195,7 +196,7 @@ impl Snapshot {
         Snapshot::describe(session, options).await
     }
 
-    /// Continues a transaction of the dump role that has its snapshot and its locks already.
+    /// Takes over an open transaction of the dump role. The transaction must already hold its snapshot and its locks.
     pub async fn adopt(
         server: &Server,
         database: &str,
@@ -263,7 +264,7 @@ impl Snapshot {
             }
         }
         versions.sort();
-        // If a version is missing, ignore all later versions.
+        // If a version is missing from the ledger, ignore all later versions.
         let unbroken = (1..).zip(&versions).take_while(|(place, (number, _))| place == number).count();
         versions.truncate(unbroken);
         let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));

@@ -59,8 +59,10 @@ pub async fn check(
 }
 
 impl Plan {
-    /// Builds the plan. Fails unless every column of the dump has a suitable rule. If a sequence feeds a hashed
-    /// column, also raises the value that the sequence's entry sets.
+    /// Builds the plan. Fails unless every column of the dump has a suitable rule.
+    ///
+    /// If a sequence fills a hashed column, this also raises the value in the sequence's `setval` entry, so that new
+    /// ids cannot collide with masked ids.
     pub async fn new(
         mut masker: Masker,
         session: &mut PgConnection,

@@ -41,7 +41,7 @@ pub async fn schema_of(server: &Server, database: &str) -> Result<(u32, String),
     dump::Snapshot::open(server, database).await?.schema().await
 }
 
-/// The error for an invalid order from the registry.
+/// The error for an invalid order, which is a request for work that the registry sends to an agent.
 pub fn bad_order(why: impl ToString) -> Error {
     Error::permanent("BAD_ORDER", why)
 }

@@ -17,7 +17,7 @@ const SHOWN_CHARS_MAX: usize = 200;
 /// A running program. Dropping it kills the program.
 pub struct Program {
     child: Child,
-    /// The one task that reads stderr.
+    /// Holds a single task, which reads stderr.
     reader: JoinSet<Failure>,
 }
 
@@ -29,7 +29,8 @@ pub struct Failure {
     is_rejection: bool,
 }
 
-/// A command for one of PostgreSQL's programs. The agent's environment variables do not affect it.
+/// Builds a command that runs one of PostgreSQL's programs. The program does not inherit the agent's `PG*` and
+/// `LANGUAGE` environment variables.
 pub fn command(server: &Server, program: &str) -> Command {
     let mut command = server.connector().programs.command(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {

@@ -1,8 +1,9 @@
-//! Finds tables whose file was truncated. A dump of such a table succeeds without the lost rows, and no checksum fails.
+//! Finds tables whose data file has lost its end on disk. This module calls such a table truncated. A dump of the
+//! table succeeds and silently lacks the lost rows, and no checksum fails.
 //!
-//! PostgreSQL's statistics identify suspects cheaply, but may be out of date. A suspect is confirmed by an index entry
-//! that points beyond the file's end. The index is read as the unprivileged dump role, because planning a query can
-//! call a tenant's function.
+//! PostgreSQL's statistics are a cheap way to find suspect tables, but they may be out of date. A suspect counts as
+//! truncated only if an index entry points beyond the file's end. The index is read as the unprivileged dump role,
+//! because planning a query can call a tenant's function.
 
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -19,7 +20,7 @@ const BEFORE_SCAN: &str = "SAVEPOINT scan; SET LOCAL enable_seqscan = off; SET L
 /// A query fails with one of these SQLSTATEs if the table or its column was dropped after the suspects were listed.
 const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 
-/// A table's oid, name and file, and an `ORDER BY` clause that one of its indexes serves.
+/// A table's OID, name and file path, and an `ORDER BY` clause that matches one of the table's indexes.
 type Suspect = (i64, String, Option<String>, String);
 
 /// The names of truncated tables in a live database. On a standby, the result is empty until a first backup has given

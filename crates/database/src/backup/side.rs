@@ -1,9 +1,11 @@
 //! Manages a tenant's side databases. There are two kinds: a new database into which a dump is being loaded
 //! (`TENANT_new_…`), and a former database that a restore has replaced (`TENANT_old_…`).
 //!
-//! The tenant's logins cannot connect to a side database, because no HBA rule admits them. On a shared server, they
-//! lack the `CONNECT` privilege instead. A temporary login role loads the dump. That role is named after the side
-//! database, and has the privileges of the tenant's migration role.
+//! The tenant's logins cannot connect to a side database. Normally they are kept out because no HBA rule admits them.
+//! On a shared server, they are kept out because they lack the `CONNECT` privilege.
+//!
+//! A temporary login role loads the dump. That role is named after the side database, and has the privileges of the
+//! tenant's migration role.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -41,8 +43,9 @@ impl<'a> SideDatabase<'a> {
         }
     }
 
-    /// Drops all side databases of a tenant, and their login roles. With `keeps_retired`, it keeps each `_old_`
-    /// database in which nothing depends on the tenant's roles. A move leaves such a database behind.
+    /// Drops all side databases of a tenant, and their login roles. With `keeps_retired`, an `_old_` database is kept
+    /// if nothing in it depends on the tenant's roles. Moving a tenant to another server leaves such a database
+    /// behind.
     pub async fn drop_all(server: &Server, tenant: &TenantId, keeps_retired: bool) -> Result<(), Error> {
         let query = "SELECT datname::text FROM pg_database d WHERE starts_with(datname, $1) AND oid IN {our_databases} \
                 AND NOT ($2 AND datname ~ '_old_' AND NOT EXISTS (SELECT FROM pg_shdepend s JOIN pg_roles r ON r.oid = s.refobjid \
@@ -147,8 +150,9 @@ impl Loader<'_> {
         // earlier WAL.
         let options = options.options([("role", side.owner().as_str()), ("synchronous_commit", "off")]);
         let mut session = connect(&options).await?;
-        // Allow reading views. This cannot be a connection option, because minor versions from before August 2024 lack
-        // the setting and would refuse the connection.
+        // Clear `restrict_nonsystem_relation_kind`, so that the session can read views. This cannot be done with a
+        // connection option, because minor versions from before August 2024 lack the setting and would refuse the
+        // connection.
         let read_views = "SELECT set_config(name, '', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
         sqlx::raw_sql(read_views).execute(&mut session).await?;
         Ok(session)
@@ -157,8 +161,8 @@ impl Loader<'_> {
     /// A new session for creating large objects. All of the tenant's logins can use the objects that it creates.
     pub(super) async fn session_for_large_objects(&self) -> Result<PgConnection, Error> {
         let mut session = self.session().await?;
-        // With this capability, privilege checks on large objects are disabled, so any owner works. Without it, the
-        // tenant's group role must own them.
+        // With the capability `BuiltInPrivileges`, privilege checks on large objects are disabled, so their owner
+        // does not matter. Without the capability, the tenant's group role must own the objects.
         if !self.side.server.capabilities().has(Capability::BuiltInPrivileges) {
             let become_group = format!("SET ROLE {}", Ident::of(self.side.tenant).quoted());
             sqlx::raw_sql(ours(become_group)).execute(&mut session).await?;

@@ -1,5 +1,5 @@
-//! Lists the unlogged tables and sequences of a database that was recovered from WAL. Their data is lost, because it is
-//! never written to the WAL.
+//! Lists the unlogged tables and sequences of a database that was recovered from WAL. The recovery cannot bring back
+//! their data, because PostgreSQL never writes that data to the WAL.
 
 use sqlx::PgConnection;
 

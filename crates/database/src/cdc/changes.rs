@@ -1,4 +1,5 @@
-//! Turns the messages of `pgoutput` into a stream's events. It only decodes buffered messages, and never waits for I/O.
+//! Turns the messages of `pgoutput` into the events of a change stream. This module decodes only messages that are
+//! already buffered, and never waits for I/O.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::agent_schema;
 #[derive(Default)]
 pub struct Catalog {
     pub tables: HashMap<u32, Table>,
-    /// Type names by OID, to describe columns that have been altered since the change that is being decoded.
+    /// Type names by OID. They are needed to describe a column in an older change, if `tables` no longer has that
+    /// column with the same type.
     pub types: HashMap<u32, String>,
     /// Whether schema changes are detected by polling (see `polling`). If so, each schema change arrives as a marker
     /// in the WAL. Rows that were written with the new schema may arrive before the marker.
@@ -38,8 +40,8 @@ pub struct Changes<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
     pub catalog: Catalog,
-    /// Whether this decoder belongs to a resend (see `outdated`). If so, it decodes only the rows of the tables in
-    /// `catalog`.
+    /// Whether this decoder belongs to a resend, which sends outdated tables to the sink again (see `outdated`). If
+    /// so, it decodes only the rows of the tables in `catalog`.
     is_resend: bool,
     /// The last event that the sink has stored. After an error, a large transaction resumes from here instead of from
     /// its start.
@@ -50,7 +52,7 @@ pub struct Changes<'a> {
     ignored: HashSet<u32>,
     /// Decoding pauses until [`Changes::consult`] resolves this message.
     question: Option<Question>,
-    /// The changes of these tables are left out up to an LSN; see [`Verdict::SkipUntil`].
+    /// Maps a table's OID to an LSN. The table's changes before that LSN are left out; see [`Verdict::SkipUntil`].
     skipped: HashMap<u32, u64>,
     /// The tables whose schema change must be announced before their next row, each with its former description.
     unannounced: HashMap<u32, Table>,
@@ -70,7 +72,7 @@ pub struct Changes<'a> {
     /// The outdated tables that the current transaction has changed. Those changes were not sent.
     held_back: BTreeSet<Arc<str>>,
     pub outdated: Outdated<'a>,
-    /// The set of ignored or outdated tables may have changed since it was last reported.
+    /// Whether the set of ignored or outdated tables may have changed since it was last reported.
     has_table_news: bool,
     batch: Batch,
 }
@@ -154,7 +156,8 @@ impl<'a> Changes<'a> {
         !(self.question.is_some() || awaits_resend || self.batch.is_full() && self.has_events())
     }
 
-    /// If decoding is paused for the `polling` journal, the id of the transaction that the journal must include.
+    /// If decoding is waiting for the `polling` journal, returns the id of the transaction that the journal must
+    /// include.
     pub fn needs_journal(&self) -> Option<u32> {
         self.question.map(|_| self.xid)
     }
@@ -212,8 +215,8 @@ impl<'a> Changes<'a> {
         batch
     }
 
-    /// Describes the tables that are not streamed, and the outdated tables. `None` if neither list can have changed
-    /// since the last call.
+    /// Returns two descriptions: the tables that are not streamed, and the outdated tables. Returns `None` if nothing
+    /// has happened since the last call that could change either list.
     pub fn take_table_news(&mut self) -> Option<(Option<String>, String)> {
         if self.transaction.is_some() || !std::mem::take(&mut self.has_table_news) {
             return None;
@@ -338,15 +341,15 @@ impl<'a> Changes<'a> {
         let before = change.before.as_ref().filter(is_announced);
         let after = change.after.as_ref().filter(is_announced);
         let [had_rows, has_rows] = [before, after].map(|it| it.filter(|table| table.problem.is_none()));
-        // The table was streamable before this change, but its rows were ignored. That happens if the catalog was read
-        // after the change, and so already showed the table as not streamable.
+        // `has_missed` is true if the table was streamable before this change, but its rows were ignored anyway. That
+        // happens if the catalog was read after the change, and so already showed the table as not streamable.
         let has_missed =
             self.ignored.remove(&id) && had_rows.is_some_and(|table| self.selection.includes(table));
         let why = change.harm(had_rows, has_rows);
         let why = why.or(has_missed.then_some("it was changed while the stream was behind"));
 
-        // If the consumer's rows are wrong, make it discard them before it gets the schema change. A schema change is
-        // easy to apply to an empty table.
+        // If the consumer's copy of the rows is wrong, send a truncate event before the schema change. The consumer
+        // can then apply the schema change to an empty table, which is easy.
         let commit = self.transaction.as_ref().ok_or(Malformed)?;
         let events = self.batch.events.len();
         let discarded =
@@ -354,8 +357,8 @@ impl<'a> Changes<'a> {
         if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
             self.batch.discard(commit, self.number, table);
         }
-        // A schema change reserves two event numbers, and normally takes the second. A change recorded by release 0.2
-        // takes the first, because release 0.2 may already have sent the change with the first number.
+        // A schema change reserves two event numbers, and normally uses the second number. A change recorded by
+        // release 0.2 uses the first number, because that release may already have sent the change under that number.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
         self.unannounced.remove(&id);
@@ -377,7 +380,8 @@ impl<'a> Changes<'a> {
             self.catalog.tables.remove(&id);
             return Ok(());
         };
-        // PostgreSQL may not describe a table again after its schema was renamed.
+        // PostgreSQL might not send a new `Relation` message after the table's schema was renamed, so update the name
+        // here.
         if let Some(relation) = self.relations.get_mut(&id) {
             relation.schema.clone_from(&table.name.schema);
         }
@@ -415,8 +419,8 @@ impl<'a> Changes<'a> {
         Ok(target)
     }
 
-    /// How many event numbers each change reserves. A change needs two, because it may become two events. With
-    /// polling, a third number precedes those two, for [`Changes::announce_ahead`].
+    /// How many event numbers each change reserves. A change needs two numbers, because it may become two events. With
+    /// polling, one more number is reserved in front of them, for [`Changes::announce_ahead`].
     fn step(&self) -> u64 {
         if self.catalog.is_polled { 3 } else { 2 }
     }
@@ -453,8 +457,8 @@ impl<'a> Changes<'a> {
         }
         match RowWriter::new(&table, relation.is_full, self.selection) {
             Ok(writer) => Ok(Target::Rows(Arc::new(writer))),
-            // No masking rule matches a partition that has since been dropped. Skip its rows: the later event for the
-            // drop reports that rows were left out.
+            // If a partition has been dropped since this change, no masking rule matches it. Skip its rows. The event
+            // for the drop follows later, and reports that rows were left out.
             Err(_) if known.is_none() => Ok(Target::Ignored),
             Err(error) => Err(error.into()),
         }

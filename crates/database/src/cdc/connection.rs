@@ -1,4 +1,5 @@
-//! A logical replication connection, either as the admin account or to a foreign server. It runs no tenant code.
+//! A logical replication connection. It either logs in to the agent's own server as the admin account, or connects to
+//! a foreign server. It runs no tenant code.
 
 use std::io;
 
@@ -25,7 +26,7 @@ use crate::server::stream::{self, Stream};
 /// The maximum size of a row in text form. The limit bounds the agent's memory use.
 pub const ROW_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 128 << 10;
-/// A tag, two LSNs and a time come before each message of `pgoutput`.
+/// The size of the header before each message of `pgoutput`. The header holds a tag, two LSNs and a timestamp.
 const DATA_HEADER: usize = 25;
 /// The type codes of the server's authentication messages.
 const AUTHENTICATED: u32 = 0;
@@ -41,7 +42,7 @@ pub struct Connection {
     buffer: BytesMut,
     /// How many bytes of an oversized message are still to be skipped.
     to_skip: usize,
-    /// The server can copy slots to its standbys.
+    /// Whether the server can copy slots to its standbys.
     has_failover_slots: bool,
     /// The options for `pgoutput` that follow the protocol version.
     publications: String,
@@ -66,7 +67,7 @@ pub(crate) struct Login<'a> {
     pub application_name: &'a str,
     pub options: &'a str,
     pub password: Option<Zeroizing<String>>,
-    /// Refuses to send the password in clear text or as an MD5 hash.
+    /// If true, the password is never sent in clear text or as an MD5 hash.
     pub needs_scram: bool,
 }
 
@@ -202,8 +203,8 @@ impl Connection {
     /// Creates a slot. Returns its start LSN, and the name of a snapshot at that LSN. The snapshot can be imported only
     /// until this connection's next command.
     ///
-    /// PostgreSQL first waits for all open transactions that have written. A temporary slot is dropped when the
-    /// connection closes.
+    /// Before creating the slot, PostgreSQL waits for every open transaction that has written data to end. A temporary
+    /// slot is dropped when the connection closes.
     pub async fn create_slot(&mut self, slot: &str, is_temporary: bool) -> Result<(u64, String), Error> {
         // Versions before 15 do not accept options in parentheses.
         let (kind, options) = match (is_temporary, self.has_failover_slots) {
@@ -311,7 +312,7 @@ impl Connection {
         self.send_status(false).await
     }
 
-    /// Asks for a [`Received::Keepalive`] at once. It confirms nothing new.
+    /// Asks the server to send a [`Received::Keepalive`] at once. The request does not advance the confirmed LSN.
     pub async fn request_keepalive(&mut self) -> Result<(), Error> {
         self.send_status(true).await
     }
@@ -376,7 +377,7 @@ pub fn row_too_large() -> Error {
     Error::permanent("ROW_TOO_LARGE", why)
 }
 
-/// Converts a server error. It keeps only the SQLSTATE, because the message may quote a value.
+/// Converts a server error. Only the SQLSTATE is kept, because the server's message may quote a value from a row.
 fn refusal(fields: &[u8]) -> Error {
     let mut fields = fields.split(|byte| *byte == 0);
     let code = fields.find_map(|field| field.strip_prefix(b"C"));

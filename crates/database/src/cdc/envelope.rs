@@ -25,7 +25,7 @@ const UNAVAILABLE: &str = "__debezium_unavailable_value";
 /// The text that begins every event. The event's ID comes next.
 const ID_MEMBER: &str = r#"{"id":""#;
 
-/// An event's position in its generation. A change gets the same ID each time it is decoded.
+/// An event's position within one generation of a stream. A change gets the same ID each time it is decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventId {
     pub lsn: u64,
@@ -54,7 +54,7 @@ pub struct Commit {
 /// Events that go to the sink together, and the stream's position after them.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// A JSON array without its last bracket.
+    /// A JSON array without its closing bracket.
     pub body: Vec<u8>,
     pub events: Vec<(EventId, Range<usize>)>,
     /// Once this batch is delivered, all WAL before this LSN is processed. 0 if the position has not changed.
@@ -63,7 +63,8 @@ pub struct Batch {
     pub unfinished: Option<u64>,
     /// The commit time of the batch's first event, in microseconds since 1970.
     pub oldest: Option<i64>,
-    /// The LSN to restart from instead of `position`, while an outdated table has not been resent yet.
+    /// Set while an outdated table still has to be resent. The stream must then restart from this LSN instead of from
+    /// `position`.
     pub held_at: Option<u64>,
     pub edit: EditStage,
 }
@@ -97,7 +98,7 @@ pub struct RowWriter {
     columns: Vec<(String, Encoding)>,
     /// The positions of the key's columns.
     pub key: Vec<usize>,
-    /// Before-images have all columns, not only the key's.
+    /// Whether an event's `before` object has all columns, and not only the key columns.
     is_full: bool,
     masker: Option<TableMasker>,
     /// The last members of `source`.
@@ -198,7 +199,8 @@ impl Batch {
         }
     }
 
-    /// Adds a truncate that did not happen in the database, so that every consumer discards the table's rows.
+    /// Adds a synthetic truncate event, so that every consumer discards the table's rows. The table was not truncated
+    /// in the database.
     pub fn discard(&mut self, commit: &Commit, number: u64, table: &Table) {
         let start = self.open(commit, number, &source_of(table), "t");
         let members = r#","key":null,"before":null,"after":null,"outdated":true"#;

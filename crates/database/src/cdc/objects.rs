@@ -12,9 +12,9 @@ use crate::agent_schema;
 use crate::error::Error;
 use crate::server::Server;
 
-/// The first publication has the inserts and truncates of all tables. The second has the updates and deletes, but only
-/// of tables with a replica identity. If it included any other table, PostgreSQL would reject updates and deletes in
-/// that table.
+/// The first publication covers the inserts and truncates of all tables. The second covers updates and deletes, but
+/// only for tables with a replica identity. If the second publication included a table without a replica identity,
+/// PostgreSQL would reject updates and deletes in that table.
 pub(super) const PUBLICATIONS: [&str; 2] = ["reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The table in the agent's schema through which the event triggers report to the streams. It keeps no rows.
 pub(super) const SCHEMA_CHANGES: &str = "cdc_schema_changes";
@@ -27,8 +27,9 @@ const PREFIX: &str = "cdc_";
 const INSTALL: &str = include_str!("install.sql");
 const UNINSTALL_0_2: &str = include_str!("uninstall_0_2.sql");
 
-/// Creates both publications, and makes `ctl_owner` the owner of the second. This lets [`DATABASES`] find the
-/// publication in `pg_shdepend`, which does not list objects owned by the bootstrap superuser.
+/// Creates both publications, and makes `ctl_owner` the owner of the second. The owner matters because [`DATABASES`]
+/// looks for the publication in `pg_shdepend`, and that catalog does not list objects owned by the bootstrap
+/// superuser.
 const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
@@ -41,14 +42,15 @@ const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS 
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
     FROM pg_temp.announced a WHERE a.id = t.id AND a.key <> description -> 'key'";
 
-/// Begins a transaction and takes a lock, because two streams of a tenant may start at once. Tenants cannot lock this
-/// catalog, so they cannot block the transaction.
+/// Begins a transaction and takes a lock, because two streams of a tenant may start at once. The lock is on
+/// `pg_event_trigger`. Tenants cannot lock that catalog, so they cannot block the transaction.
 const BEGIN: &str =
     "BEGIN; SET LOCAL lock_timeout = '3s'; LOCK TABLE pg_event_trigger IN SHARE UPDATE EXCLUSIVE MODE";
-/// The timeout is shorter than `deadlock_timeout`, so in a deadlock this session fails and the migration does not.
+/// Blocks migrations by locking the table that the event triggers write to. The lock timeout is shorter than
+/// `deadlock_timeout`, so in a deadlock this session fails and the migration continues.
 const LOCK_OUT_MIGRATIONS: &str =
     "SET LOCAL lock_timeout = '200ms'; LOCK TABLE _reeve_agent.cdc_schema_changes";
-/// Whether this release's objects exist, and whether those of release 0.2 do.
+/// Returns two booleans: whether this release's objects exist, and whether the objects of release 0.2 exist.
 const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'reeve_cdc_drop'), \
     to_regclass('pg_catalog.reeve_cdc_schema_changes') IS NOT NULL";
 /// The databases that have the publications. `pg_shdepend` is a shared catalog, so no tenant's database has to be
@@ -91,7 +93,7 @@ pub async fn install(
     Ok(true)
 }
 
-/// The tables that hold rows, by ID.
+/// The tables that hold rows, sorted by ID.
 pub async fn describe(server: &Server, session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     match polling::is_used(server) {
         true => polling::describe(server, session).await,
@@ -139,7 +141,7 @@ pub async fn uninstall(server: &Server, tenant: &TenantId) -> Result<(), Error> 
     Ok(())
 }
 
-/// The tenants whose databases have the objects.
+/// The tenants whose databases have the streams' publications.
 pub async fn installed(server: &Server) -> Result<Vec<TenantId>, Error> {
     let names: Vec<String> = sqlx::query_scalar(server.fill(DATABASES)).fetch_all(server).await?;
     Ok(names.iter().filter_map(|name| TenantId::parse(name).ok()).collect())

@@ -1,6 +1,6 @@
-//! Tracks outdated tables. A table is outdated if a schema change, or an edit of the stream's rules, has made its rows
-//! at the sink wrong. A resend reads such tables again, and this module merges the result into the stream. The module
-//! does no I/O.
+//! Tracks outdated tables. A table is outdated if the sink's copy of its rows is no longer correct, because of a
+//! schema change or an edit of the stream's rules. A resend reads such tables again, and this module merges the result
+//! into the stream. The module does no I/O.
 //!
 //! ```text
 //! stream   ── other tables' changes go on; those of the outdated tables are held back ──┬─► all tables
@@ -12,8 +12,8 @@
 //! stream's position, so that IDs keep rising.
 //!
 //! None of this state is stored. Until the resend is complete, the stream's stored position stays before the schema
-//! change, and the registry keeps the rules from before the edit. After a crash, the stream therefore finds the same
-//! tables outdated again.
+//! change, and the registry keeps the rules from before the edit. After a crash, the stream therefore encounters the
+//! schema change or the edit again, and marks the same tables as outdated.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -24,7 +24,8 @@ use super::selection::{self, Selection};
 use super::table::Table;
 use crate::error::Error;
 
-/// The stream waits for a resend that lags by at most this much WAL. Otherwise the resend might never catch up.
+/// Once a resend is within this much WAL of the stream, the stream pauses for it. Without the pause, the resend might
+/// never catch up.
 const CLOSE_BYTES: u64 = 16 << 20;
 
 /// An edit of the tables or the masking rules that has not reached the sink yet.
@@ -33,7 +34,7 @@ pub struct Edit<'a> {
     pub earlier: &'a [Selection],
     /// The edit takes effect at this LSN, which is later than everything that earlier sessions have sent.
     pub lsn: u64,
-    /// An earlier session has already announced the tables that the edit adds and removes.
+    /// Whether an earlier session has already announced the tables that the edit adds and removes.
     pub is_announced: bool,
 }
 
@@ -49,7 +50,7 @@ pub struct Outdated<'a> {
     /// The position before the first schema change that made a table outdated.
     held_at: Option<u64>,
     resend: Option<Resend>,
-    /// Numbers the events that belong to no transaction of the stream.
+    /// The counter for the IDs of resent events and announcements, which are not part of any transaction in the stream.
     number: u64,
 }
 
@@ -58,7 +59,8 @@ struct Resend {
     tables: BTreeMap<u32, Table>,
     /// The batch that is being merged, and how many of its events are already merged.
     piece: Option<(Batch, usize)>,
-    /// All snapshot rows, and all changes before this LSN, are merged. 0 while snapshot rows remain.
+    /// All snapshot rows, and all changes before this LSN, are merged. The value is 0 until the last snapshot row is
+    /// merged.
     merged_to: u64,
     /// The LSN of the last transaction in which the stream held back a change to one of these tables.
     last_held: u64,
@@ -176,8 +178,8 @@ impl<'a> Outdated<'a> {
         merged_to > 0 && position.saturating_sub(merged_to) <= CLOSE_BYTES
     }
 
-    /// Adds pending events to the batch, between two transactions. Returns whether the set of outdated tables has
-    /// changed.
+    /// Adds pending events to the batch. Call it only between two transactions. Returns whether the set of outdated
+    /// tables has changed.
     pub fn advance(&mut self, batch: &mut Batch, position: u64, catalog: &HashMap<u32, Table>) -> bool {
         let edit = self.edit.take_if(|edit| position >= edit.lsn);
         if let Some(edit) = &edit {

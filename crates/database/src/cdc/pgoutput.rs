@@ -2,7 +2,7 @@
 
 use super::polling::MARKER;
 
-/// PostgreSQL counts time from 2000.
+/// The microseconds from 1970 to 2000. PostgreSQL's timestamps count from the start of 2000.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,8 @@ pub(crate) enum Message<'a> {
         old: Tuple<'a>,
     },
     Truncate(Vec<u32>),
-    /// A marker, which claims that the `polling` journal has recorded a schema change of this table.
+    /// A marker with a table's OID. It claims that the `polling` journal has recorded a schema change of that table.
+    /// The claim may be false, because any login can write a marker.
     Marker(u32),
     /// An origin, a type's name, or another logical decoding message.
     Other,
@@ -52,7 +53,7 @@ pub(crate) struct Relation {
     /// Empty for `pg_catalog`.
     pub schema: String,
     pub name: String,
-    /// `REPLICA IDENTITY FULL`.
+    /// Whether the table has `REPLICA IDENTITY FULL`.
     pub is_full: bool,
     pub columns: Vec<Column>,
 }
@@ -66,7 +67,7 @@ pub(crate) struct Column {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tuple<'a> {
-    /// A value is `None` if it is NULL or is listed in `unchanged`.
+    /// A value is `None` if it is NULL, or if its position is listed in `unchanged`.
     pub values: Vec<Option<&'a str>>,
     /// The positions of TOAST values that an update did not change. The WAL does not hold them.
     pub unchanged: Vec<usize>,

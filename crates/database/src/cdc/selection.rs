@@ -8,7 +8,7 @@ use super::table::{Column, SchemaChange, Table};
 use crate::error::Error;
 use crate::mask::{self, Masker, TableMasker};
 
-/// The maximum number of tables that a message lists by name.
+/// The maximum number of tables that an error or status message lists by name.
 const NAMED_MAX: usize = 5;
 
 /// Which tables a stream sends, and how it masks them.
@@ -39,7 +39,7 @@ impl Selection {
             && !masker().is_some_and(|masker| masker.is_left_empty())
     }
 
-    /// Whether the selection `earlier` also included this table, and masked it in the same way.
+    /// Whether `earlier`, the selection before an edit, also included this table and masked it in the same way.
     pub fn continues(&self, earlier: &Selection, table: &Table) -> bool {
         earlier.includes(table)
             && match (&self.masker, &earlier.masker) {
@@ -81,8 +81,8 @@ impl Selection {
         }
     }
 
-    /// Fails if a rename would unmask a column. Rules match by name, so a renamed column gets another rule. That rule
-    /// must not reveal more than the rule for any of the column's former names.
+    /// Fails if a rename would unmask a column. Masking rules match by name, so a renamed column gets the rule for its
+    /// new name. That rule must not reveal more than the rule for any of the column's former names.
     pub(super) fn check_new_names(&self, change: &SchemaChange) -> Result<(), Error> {
         let (Some(masker), Some(before), Some(after)) = (&self.masker, &change.before, &change.after) else {
             return Ok(());
@@ -121,7 +121,7 @@ impl Selection {
         missing.map(String::as_str).collect()
     }
 
-    /// The first few tables that were asked for and cannot be sent, each with the reason.
+    /// Lists the first few selected tables that cannot be streamed, each with the reason.
     pub fn not_streamed<'t>(&self, tables: impl Iterator<Item = &'t Table> + Clone) -> Option<String> {
         first_few(self.problems(tables).into_iter())
     }

@@ -20,7 +20,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 const IN_USE: &str = "55006";
 
-/// The most WAL that a stream's slot may hold. On a server that the agent runs, PostgreSQL enforces the same limit.
+/// The maximum amount of WAL that a stream's slot may retain. If the agent runs the server, PostgreSQL enforces the
+/// same limit.
 const WAL_BYTES_MAX: i64 = 4 << 30;
 
 /// Selects only the slots in Reeve's databases. A slot in any other database belongs to another program or cluster,
@@ -36,7 +37,8 @@ pub struct Slot {
     pub confirmed: u64,
 }
 
-/// The name of a stream's slot. Each generation has its own slot. The name is safe in SQL, whatever the stream's ID.
+/// The name of a stream's slot. Each generation of a stream has its own slot. Special characters in the stream's ID
+/// are replaced, so the name is safe to use in SQL.
 pub fn name(order: &StreamOrder) -> String {
     let id = order.stream_id.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     format!("reeve_{id}_{}", order.generation)

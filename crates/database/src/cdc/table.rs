@@ -1,4 +1,4 @@
-//! Describes tables, and decides whether a schema change makes a consumer's rows wrong.
+//! Describes tables, and decides whether a schema change invalidates the rows that a consumer has already received.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ pub struct Table {
     pub name: Name,
     /// For a partition, the root of its partition tree.
     pub partition_of: Option<Name>,
-    /// The tables that it inherits from, directly or not. Empty for a partition.
+    /// The tables that this table inherits from, directly or indirectly. Empty for a partition.
     #[serde(default)]
     pub inherits: Vec<Name>,
     /// The names of the key's columns. If empty, rows are identified by all their columns.
@@ -45,7 +45,7 @@ pub struct Column {
     /// The type's name. For a domain, the name of its base type.
     #[serde(rename = "type")]
     pub type_name: String,
-    /// The column was added with a default, so existing rows got a value without being rewritten.
+    /// Whether the column was added with a default, so that existing rows got a value without being rewritten.
     pub is_filled: bool,
 }
 
@@ -54,12 +54,12 @@ pub struct Column {
 pub(super) struct SchemaChange {
     pub before: Option<Table>,
     pub after: Option<Table>,
-    /// The values in the table's rows may have changed.
+    /// Whether the values in the table's rows may have changed.
     pub is_rewritten: bool,
-    /// The stream may have missed some of the table's row changes.
+    /// Whether the stream may have missed some of the table's row changes.
     #[serde(default)]
     pub is_incomplete: bool,
-    /// The table has no rows after the change.
+    /// Whether the table is known to have no rows after the change.
     pub is_empty: bool,
     /// The columns' former names. Each entry is a column's number, its former `schema.table`, and its former name.
     /// Release 0.2 did not send this field.
@@ -67,7 +67,7 @@ pub(super) struct SchemaChange {
     pub former_names: Vec<(u16, String, String)>,
 }
 
-/// The tables that hold rows, by ID.
+/// The tables that hold rows, sorted by ID.
 pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     describe_where(session, "true").await
 }
@@ -75,7 +75,8 @@ pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, E
 /// The tables that match `condition`. In the SQL of `condition`, `described` is the table's row in the result of
 /// `tables.sql`.
 pub(super) async fn describe_where(session: &mut PgConnection, condition: &str) -> Result<Vec<Table>, Error> {
-    // Without `OFFSET`, PostgreSQL would rebuild the description for each reference to it.
+    // `OFFSET 0` stops PostgreSQL from inlining the subquery. Inlined, `description` would be computed again for each
+    // reference to it.
     let query = format!(
         "SELECT description::text FROM ({TABLES} OFFSET 0) AS described WHERE has_rows AND {condition} ORDER BY id"
     );

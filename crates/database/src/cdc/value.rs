@@ -1,4 +1,5 @@
-//! Converts a value from PostgreSQL's text format to JSON, with Debezium's mapping of types. No digit is lost.
+//! Converts a value from PostgreSQL's text format to JSON, with Debezium's mapping of types. Numbers keep their full
+//! precision.
 
 use std::io::Write;
 
@@ -150,7 +151,7 @@ fn micros(time: &str) -> Option<i128> {
 }
 
 fn array(kind: Kind, text: &str, out: &mut Vec<u8>) -> Option<()> {
-    // The text starts with the array's bounds if they do not begin at 1.
+    // If the array's lower bound is not 1, the text starts with the bounds, as in `[0:1]={a,b}`. Skip them.
     let mut rest = &text[text.find('{')?..];
     let (element, start) = (Encoding { kind, is_array: false }, out.len());
     while let Some(first) = rest.bytes().next() {

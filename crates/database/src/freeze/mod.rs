@@ -21,9 +21,9 @@ const INSTALL: &str = include_str!("install.sql");
 const RECORD: &str = include_str!("record.sql");
 const REMOVE_0_2: &str = include_str!("remove_0_2.sql");
 
-/// Blocks sequence changes. It is run only just before the move switches over, because it has a side effect. In a `READ
-/// WRITE` transaction, an `INSERT` into a table with a serial column then fails with a permission error (42501) instead
-/// of the freeze's read-only error.
+/// Blocks sequence changes. The move delays this statement until just before the switchover, because it has a side
+/// effect. In a `READ WRITE` transaction, an `INSERT` into a table with a serial column then fails with a permission
+/// error (42501) instead of the freeze's read-only error.
 pub const REFUSE_SEQUENCES: &str = "REVOKE EXECUTE ON FUNCTION \
     nextval(regclass), setval(regclass, bigint), setval(regclass, bigint, boolean) FROM PUBLIC";
 const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
@@ -33,9 +33,10 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
 END $reeve$";
 
 const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// When release 0.2 froze a database, it listed the relations in a comment. This statement removes every other
-/// relation from the new freeze's record. The sequences' current values stay in the record. They still match the dump,
-/// because release 0.2 blocked sequence changes.
+/// When release 0.2 froze a database, it listed the relations in a comment. This statement removes each relation that
+/// is not on that list from the new freeze's record, so that the move detects the relation as created during the
+/// freeze. The sequences' current values stay in the record. They still match the move's dump, because release 0.2
+/// blocked sequence changes.
 const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
     AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \
@@ -70,8 +71,8 @@ pub async fn is_of_0_2(session: &mut PgConnection) -> Result<bool, Error> {
     Ok(sqlx::query_scalar(IS_OF_0_2).fetch_one(session).await?)
 }
 
-/// Replaces a freeze that release 0.2 installed, and keeps the old freeze's list of relations. The caller must restore
-/// `pg_proc` as for [`remove`].
+/// Replaces a freeze that release 0.2 installed, and keeps the old freeze's list of relations. The caller must also
+/// restore the rows of `pg_proc`, as described at [`remove`].
 pub fn convert_0_2(server: &Server) -> Result<Statement, Error> {
     let (remove, ddl, writes) = (agent_schema::remove(PREFIX), refuse_ddl(server)?, refuse_writes());
     Ok(format!("{remove}; {ddl}; {writes}; {KEEP_LIST_OF_0_2}; {REMOVE_0_2}"))

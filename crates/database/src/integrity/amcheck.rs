@@ -1,10 +1,11 @@
 //! Runs `amcheck` on the tables and B-tree indexes of a live database.
 //!
-//! The extension is not installed. Its two functions are declared in `pg_temp`, in a transaction that is rolled back,
-//! so no other session, dump or standby ever sees them.
+//! The check does not run `CREATE EXTENSION`. It declares the two `amcheck` functions that it needs in `pg_temp`, in a
+//! transaction that is rolled back. No other session, dump or standby ever sees those functions.
 //!
 //! No tenant code may run here. An index with an expression or a predicate is therefore not compared with its table,
-//! because the comparison would evaluate that expression or predicate. Only the order of its entries is checked.
+//! because the comparison would evaluate that expression or predicate. For such an index, only the order of the
+//! entries is checked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -46,7 +47,8 @@ const TARGETS: &str = "
         OR c.relkind = 'i' AND a.amname = 'btree' AND i.indisvalid AND i.indisready)";
 /// Returns false for an intact index, and raises an error for a damaged one.
 const CHECK_INDEX: &str = "SELECT false FROM pg_temp.bt_index_check($1::oid::regclass, $2)";
-/// TOAST pointers are not followed, because PostgreSQL may crash on a damaged one.
+/// Returns true if a range of a table's pages is damaged. TOAST pointers are not followed, because PostgreSQL may
+/// crash on a damaged pointer.
 const CHECK_TABLE: &str =
     "SELECT count(*) > 0 FROM pg_temp.verify_heapam($1::oid::regclass, true, false, 'none', $2, $3)";
 /// Cancels the statement of session `$1` if any other session waits for it.
@@ -213,8 +215,8 @@ async fn is_caused_by_damage(
     }
 }
 
-/// Cancels the check whenever it blocks another session. If a migration waited for the check's lock, all of the
-/// tenant's queries would queue after it.
+/// Cancels the check whenever it blocks another session. Otherwise a migration could wait for the check's lock, and
+/// all of the tenant's queries would queue up behind that migration.
 async fn give_way(server: &Server, pid: i32) -> Infallible {
     loop {
         sleep(WAITERS_POLL).await;

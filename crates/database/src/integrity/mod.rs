@@ -12,8 +12,10 @@ use crate::server::Server;
 /// The size of a page in a default build of PostgreSQL.
 pub const PAGE_BYTES: usize = 8192;
 
-/// The relations that have files. A TOAST table is listed under its parent table's name. `pg_relation_filepath` is
-/// called only once per relation, because a second call could return NULL if the relation is dropped during this query.
+/// Lists the relations that have files. A TOAST table is listed under its parent table's name.
+///
+/// The filter and the result share one call of `pg_relation_filepath`. With two calls, a relation that is dropped
+/// during the query could pass the filter and then have a NULL path.
 const RELATIONS: &str = "
     SELECT c.oid::bigint, path, c.relpersistence = 'p',
         format('%s %s', CASE c.relkind WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' ELSE 'table' END,

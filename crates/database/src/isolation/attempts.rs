@@ -18,7 +18,7 @@ pub async fn refusal(
     let options = connector.options(SessionSettings::unprivileged(connector.major), role, database);
     match connect(&options.password(password).application_name(PROBE)).await {
         Ok(session) => {
-            // The result is known, so an error in closing does not matter.
+            // The login has already succeeded, so an error while closing the session does not change the result.
             let _ = session.close().await;
             Ok(None)
         }

@@ -11,13 +11,13 @@ use crate::error::Error;
 use crate::identifiers::Ident;
 use crate::server::{Server, Statement};
 
-/// `$1`: allowed extensions. `$2`: the prefix of streams' publications. `$3`: the server is shared. Objects with an OID
-/// below 16384 are built in.
+/// Lists the objects that could break the rule. `$1` is the list of allowed extensions, `$2` is the name prefix of the
+/// streams' publications, and `$3` is true if the server is shared. Objects with an OID below 16384 are built in.
 ///
 /// On a shared server, the hosting provider's objects are skipped. An object belongs to the provider if the admin
-/// account cannot change it. It also belongs to the provider if it is older than the database, which means that it
-/// came from `template0`. However, an extension that is newer than the database is always checked, because some
-/// providers own every extension, whoever created it.
+/// account cannot change it. An object that is older than the database came from `template0`, so it also belongs to
+/// the provider. However, an extension that is newer than the database is always checked, because some providers make
+/// themselves the owner of every extension, even one that a tenant created.
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)
@@ -71,8 +71,8 @@ const CHECK_QUERY: &str = "
     LIMIT 200";
 
 /// Builds a query for non-default privileges on PostgreSQL's own catalogs and functions. One such privilege can be
-/// enough to expose every password. Each row is formatted from `$text` and the `$part` expressions. If `$1` is true the
-/// server is shared, and only the privileges of Reeve's roles count.
+/// enough to expose every password. Each row is formatted from `$text` and the `$part` expressions. The query's
+/// parameter `$1` is true on a shared server. In that case, only privileges granted to Reeve's roles are listed.
 macro_rules! added_rights {
     ($text:literal, $($part:literal),*) => {
         concat!(
@@ -123,8 +123,8 @@ pub async fn check(
     streams: impl Fn() -> Registered,
 ) -> Result<Vec<ObservedFinding>, Error> {
     let mut session = server.control(database).await?;
-    // A tenant with huge catalogs must not delay the checks of other tenants. A database that times out is reported as
-    // not checked.
+    // A tenant with huge catalogs must not delay the checks of other tenants. If a query times out, the database is
+    // reported as not checked.
     sqlx::raw_sql("SET statement_timeout = '5s'; SET lock_timeout = '2s'").execute(&mut session).await?;
     let registered = streams();
     let mut objects: Vec<String> = sqlx::query_scalar(server.fill(&fill_subjects(CHECK_QUERY)))

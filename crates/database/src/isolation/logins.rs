@@ -12,7 +12,8 @@ use crate::error::Error;
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// Tenants' roles, each with the checksum of its verifier. `$1`: one tenant, or NULL for all.
+/// Lists the tenants' roles, each with the checksum of its password verifier. `$1` is a tenant's id, or NULL for all
+/// tenants.
 const ROLES: &str = "SELECT left(rolname, 14), rolname::text, rolcanlogin, \
     rolpassword IS NOT NULL, coalesce(rolpassword LIKE 'SCRAM-SHA-256$%', true), \
     coalesce(rolvaliduntil < now(), false), encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') \
@@ -39,9 +40,9 @@ struct Role {
     sum: String,
 }
 
-/// Compares the tenants' roles with `wanted`, which maps each login to the expected checksum of its verifier. An
-/// operation may change a tenant's passwords after the caller has read `wanted`. The caller must then discard that
-/// tenant's findings.
+/// Compares the tenants' roles with `wanted`, which maps each login to the expected checksum of its verifier. If an
+/// operation changes a tenant's passwords after the caller has read `wanted`, the caller must discard that tenant's
+/// findings.
 pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,

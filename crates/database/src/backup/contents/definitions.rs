@@ -11,8 +11,8 @@ use crate::error::Error;
 
 pub(crate) const DEFINITIONS: &str = include_str!("definitions.sql");
 
-/// Reads the definitions, in a session of the dump role. Set `as_before_17` to compare with definitions recorded before
-/// PostgreSQL 17.
+/// Reads the definitions, in a session of the dump role. Set `as_before_17` if the result will be compared with
+/// definitions from a server older than PostgreSQL 17.
 pub async fn read(session: &mut PgConnection, as_before_17: bool) -> Result<Vec<Definition>, Error> {
     read_edited(session, as_before_17, &[]).await
 }
@@ -43,7 +43,8 @@ pub(crate) fn compare(
     let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
-            // A column order is missing only if its table is missing, and the table is reported separately.
+            // The order of a table's columns is a definition of its own. That definition is missing only if the table
+            // is missing, and the missing table is reported separately.
             None if wanted.name.starts_with(COLUMN_ORDER) => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {

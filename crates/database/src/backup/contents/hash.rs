@@ -1,7 +1,7 @@
 //! Hashes large objects, and rows in `COPY`'s text format. The result does not depend on the order of the rows or
 //! objects.
 //!
-//! The hash detects accidental damage. The store's encryption detects tampering.
+//! The hash detects only accidental damage. Tampering is detected by the backup store's encryption.
 
 use std::hash::Hasher;
 

@@ -6,6 +6,6 @@ pub(crate) mod hash;
 pub mod record;
 pub mod relations;
 
-/// The version of the hashes. Raise it whenever a restored database would get other hashes, including through an edit
-/// of `definitions.sql`. If a backup's hashes have another version, only its row counts are compared.
+/// The version of the hashing scheme. Raise it with any change that gives the same database different hashes, such as
+/// an edit of `definitions.sql`. If a backup was hashed with a different version, only its row counts are compared.
 pub const VERSION: u32 = 1;

@@ -1,5 +1,5 @@
-//! Hashes a dump's rows while the dump streams to the store. Then appends blocks with the computed data that `pg_dump`
-//! leaves out: the rows of materialized views and the values of generated columns.
+//! Hashes a dump's rows while the dump streams to the backup store. Then appends blocks with the computed data that
+//! `pg_dump` leaves out: the rows of materialized views and the values of generated columns.
 //!
 //! The appended blocks have ids that are not in the table of contents. `pg_restore` stops reading before it reaches
 //! these blocks, so it can still restore the backup.
@@ -26,7 +26,7 @@ const FIRST_APPENDED_ID: u32 = 1 << 30;
 /// The row hashes and counts that were computed from a dump, for each relation.
 pub struct Recorded {
     sums: Vec<Sum>,
-    /// The ids of the entries that fill each relation.
+    /// For each relation, the ids of the dump's entries that load or refresh its rows.
     entries: Vec<Vec<i64>>,
     rows_by_oid: BTreeMap<i64, u64>,
     large_objects: Digest,
@@ -139,7 +139,7 @@ impl Recorded {
         tables
     }
 
-    /// Appends the computed rows to `out`. The result has no definitions yet.
+    /// Appends the computed rows to `out`. Leaves the `definitions` of the returned `Contents` empty.
     pub async fn finish(
         &self,
         snapshot: &mut Snapshot,

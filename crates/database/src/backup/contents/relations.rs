@@ -1,8 +1,8 @@
 //! Lists the relations that hold a tenant's rows, and reads them as the dump role.
 //!
-//! A plain `COPY` runs none of the tenant's code, but it refuses materialized views and generated columns. A query can
-//! read those. However, the planner simplifies the expressions of indexes and statistics, and so may call a tenant's
-//! function. A query is therefore used only if [`Relation::can_be_queried`] returns true.
+//! A plain `COPY` runs none of the tenant's code, but it cannot read materialized views or generated columns. A query
+//! can read both. However, the planner simplifies the expressions of indexes and statistics, and may call a tenant's
+//! function while doing so. A query is therefore used only if [`Relation::can_be_queried`] returns true.
 
 use std::ops::Range;
 
@@ -80,9 +80,9 @@ impl Relation {
         label(&self.name, self.is_view)
     }
 
-    /// Whether a query on the relation is safe. `current` is a second session of the dump role, outside the snapshot.
-    /// The check runs in that session, because the planner uses the indexes that exist now, even if the snapshot does
-    /// not show them.
+    /// Whether the relation can be queried without running a tenant's function. `current` is a second session of the
+    /// dump role, outside the snapshot. The indexes are checked in `current`, because the planner uses the indexes
+    /// that exist now, even if the snapshot does not show them.
     pub(in crate::backup) async fn can_be_queried(
         &self,
         session: &mut PgConnection,

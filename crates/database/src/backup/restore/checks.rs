@@ -11,7 +11,8 @@ use super::search_path::{SET_CATALOG_ONLY, SearchPath};
 use super::session::{Job, Rejection, attempt};
 use crate::error::Error;
 
-/// Lists the constraints of parent tables first, because a child cannot drop a constraint while it still inherits it.
+/// Lists the `CHECK` constraints. Parent tables come first, because a child table cannot drop a constraint that it
+/// still inherits.
 const CHECKS: &str = "
     SELECT c.conname::text, format('constraint %I on %s', c.conname, o.name), n.nspname::text, c.contypid <> 0,
         format('ALTER %s %s DROP CONSTRAINT IF EXISTS %I', o.kind, o.name, c.conname),
@@ -57,8 +58,8 @@ impl Checks {
         Ok(Checks(checks))
     }
 
-    /// Drops the constraint that rejected a row, if [`Checks::drop_all`] kept it. Returns whether `self` lists a
-    /// constraint of that name.
+    /// Drops the constraint that rejected a row. This is needed for constraints that [`Checks::drop_all`] did not
+    /// drop. Returns whether `self` lists a constraint with the name given in `rejection`.
     pub(super) async fn drop_violated(
         &self,
         session: &mut PgConnection,

@@ -35,8 +35,8 @@ impl CatalogEdits {
     /// Returns the name of a staging table in `schema`, and a list of statements. The statements create the table, let
     /// `role` fill it, and make the materialized view select from it. All names must be quoted already.
     ///
-    /// The superuser owns the table, so that `role` cannot change the column types. They must match the view's column
-    /// types.
+    /// The table's column types must match those of the view. The superuser owns the table, so that `role` cannot
+    /// change the types.
     pub(crate) fn stage_view(
         &self,
         schema: &str,
@@ -63,7 +63,7 @@ impl CatalogEdits {
         (table, statements)
     }
 
-    /// The statements that give a view its own query back.
+    /// The statements that restore a materialized view's original query and drop its staging table.
     pub(crate) fn unstage_view(&self, schema: &str, oid: i64) -> [Statement; 2] {
         [
             (self.set_query)(oid, &format!("TABLE {schema}.query_{oid}")),
@@ -78,7 +78,7 @@ pub(super) struct Computed<'a> {
     side: &'a SideDatabase<'a>,
     /// The OID and the name of each materialized view.
     views: Vec<(i64, String)>,
-    /// For each column that was made ordinary, the transaction that did so.
+    /// One element for each generated column that was made ordinary: the id of the transaction that changed it.
     columns: Vec<String>,
 }
 

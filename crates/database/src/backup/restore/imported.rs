@@ -1,8 +1,9 @@
 //! Gives an imported database its owners and privileges.
 //!
 //! A channel can map a role of the source server to the tenant's application role. If the dump grants table privileges
-//! to such a role, the dump's grants apply. Otherwise the grants in the channel's migration files apply. For example,
-//! if those files make a table append-only, the table is also append-only in the imported tenant.
+//! to such a role, the imported database gets the dump's grants. Otherwise it gets the grants in the channel's
+//! migration files. For example, if those files make a table append-only, the table is also append-only in the
+//! imported tenant.
 
 use std::collections::BTreeSet;
 
@@ -23,15 +24,15 @@ use crate::identifiers::quoted;
 use crate::schema::privileges;
 use crate::server::Server;
 
-/// Revokes Reeve's automatic grants on relations and schemas. A dump's grants assume that only PostgreSQL's default
-/// privileges exist.
+/// Revokes Reeve's automatic grants on relations and schemas. This is needed before a dump's grants are applied,
+/// because `pg_dump` assumes that objects start with only PostgreSQL's default privileges.
 const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
     SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE relowner = current_user::regrole AND relkind IN ('r', 'p', 'v', 'm', 'S') \
     UNION ALL SELECT 'SCHEMA ' || oid::regnamespace FROM pg_namespace \
     WHERE nspowner = current_user::regrole AND nspname NOT IN ('public', '_reeve') LOOP \
     EXECUTE format('REVOKE ALL ON %s FROM %I', one, left(current_database(), 14)); END LOOP; END $reeve$";
 
-/// The privileges that an imported database is to get.
+/// The privileges to grant in an imported database.
 pub struct Grants {
     /// Whether the dump's grants apply. If not, [`Grants::apply`] needs the grants from the channel's migration files.
     pub dump_decides: bool,
@@ -120,8 +121,8 @@ pub(super) fn with_owners(roles: &RoleMap, entries: &[Entry]) -> RoleMap {
     all
 }
 
-/// Rewrites a policy to use the tenant's roles. If the policy names an unmapped role, returns the first such name as
-/// the error, because that name could belong to an unrelated role on this server.
+/// Rewrites a policy to use the tenant's roles. Fails if the policy names an unmapped role, because that name could
+/// belong to an unrelated role on this server. The error is the first unmapped name.
 pub(super) fn policy(sql: &str, roles: &RoleMap, tenant: &TenantId) -> Result<String, String> {
     let mapped = map_roles(sql, roles);
     match mapped.unknown.into_iter().find(|name| !name.starts_with(tenant.as_str())) {
@@ -143,8 +144,8 @@ fn without_create(sql: &str) -> Option<String> {
     (!is_too_wide).then(|| sql.to_owned())
 }
 
-/// The role map for owners and grants. A role that owns every table must have run the migrations, so it maps to the
-/// owner role even if it was also the application's role.
+/// The role map for owners and grants. If one role owns every table in the dump, that role is taken to have run the
+/// migrations. It therefore maps to the tenant's owner role, even if the application also used it.
 fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
     let owners: BTreeSet<&String> =
         entries.iter().filter(|entry| entry.kind == "TABLE").map(|entry| &entry.owner).collect();

@@ -48,8 +48,8 @@ use crate::server::capabilities::Capability;
 /// That is safe, because the extension holds no data.
 const STATISTICS: &str = "pg_stat_statements";
 const DUPLICATE_SCHEMA: &str = "42P06";
-/// The settings that `pg_restore` uses. There is no lock timeout, because a restore runs in two sessions, which may
-/// have to wait for each other's locks.
+/// The session settings for a restore, modelled on those of `pg_restore`. There is no lock timeout, because a restore
+/// runs in two sessions, which may have to wait for each other's locks.
 const SETTINGS: &str =
     "SET check_function_bodies = off; SET xmloption = content; SET lock_timeout = 0; SET row_security = on";
 
@@ -94,7 +94,7 @@ pub struct Restored {
 struct Script {
     entries: Vec<Entry>,
     path: SearchPath,
-    /// The entries to skip, because their rows come from blocks that the backup appended to the dump.
+    /// The ids of the entries to skip. Their rows are loaded instead from blocks that the backup appended to the dump.
     replaced: BTreeSet<i64>,
     /// Set if rows are masked.
     masking: Option<Plan>,
@@ -175,7 +175,7 @@ impl Restore<'_> {
         differences.append(about_rows);
         let failed = in_order(session, script.jobs(Phase::Comments)).await?;
         give_up(session, failed, differences).await?;
-        // An uploaded dump may have begun a transaction.
+        // The SQL in an uploaded dump may have left a transaction open.
         for session in sessions {
             attempt(session, "COMMIT".to_owned()).await?;
         }
@@ -396,8 +396,8 @@ impl Script {
     }
 }
 
-/// Describes a permanent error as a difference, if the operator accepts that difference. Otherwise returns the error, so
-/// that the restore fails at once instead of after a long load.
+/// Turns a permanent error into the description of a difference, if the operator accepts differences of that kind.
+/// Otherwise returns the error, so that the restore fails at once instead of after a long load.
 fn go_on_without(error: Error, is_accepted: bool) -> Result<String, Error> {
     match is_accepted && error.is_permanent() {
         true => Ok(format!("could not be created: {error}")),

@@ -1,8 +1,9 @@
 //! Removes the column defaults that `pg_dump` invents.
 //!
 //! If a partition or a child table lacks a default that its parent has, `pg_dump` writes `DEFAULT NULL` to mean "no
-//! default". PostgreSQL stores that as a real default if the column's type is a domain or has a modifier, such as
-//! `timestamp(3)`. A default that the source really has is dumped with its type, as in `DEFAULT NULL::numeric`.
+//! default". PostgreSQL stores that clause as a real default if the column's type is a domain or has a modifier, such
+//! as `timestamp(3)`. A null default that really exists in the source can be told apart, because it is dumped with a
+//! cast, as in `DEFAULT NULL::numeric`.
 
 use reeve_schema::lexer::{Lexer, Token};
 
@@ -13,7 +14,8 @@ pub(super) fn create_without(entry: &Entry) -> String {
     let sql = entry.create.as_str();
     match (entry.kind.as_str(), sql.trim_end().strip_suffix(" SET DEFAULT NULL;")) {
         ("DEFAULT", Some(alter_column)) => format!("{alter_column} DROP DEFAULT;"),
-        // The statement needs its `DEFAULT NULL`, or a child table would inherit the parent's default.
+        // Keep `DEFAULT NULL` in `CREATE TABLE`, and drop the default afterwards. Without that clause, a child table
+        // would inherit its parent's default.
         ("TABLE", _) if sql.contains(" DEFAULT NULL") => format!("{sql}{}", drops(sql).unwrap_or_default()),
         _ => sql.to_owned(),
     }

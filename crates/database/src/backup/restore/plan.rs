@@ -1,4 +1,4 @@
-//! Decides when each entry of a dump is restored, and what it is called in a message.
+//! Decides in which phase each entry of a dump is restored, and how messages name the entry's object.
 
 use reeve_domain::TenantId;
 

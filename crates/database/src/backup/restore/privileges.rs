@@ -12,8 +12,8 @@ use crate::backup::differences::Differences;
 use crate::error::Error;
 use crate::identifiers::{Ident, quoted};
 
-/// The SQLSTATEs for which a failed grant is ignored: the tenant does not own the object, or this server lacks the role
-/// or the object.
+/// A grant that fails with one of these SQLSTATEs is ignored. They mean that the tenant does not own the object, or
+/// that this server lacks the role or the object.
 const NOT_GRANTABLE: [&str; 5] = ["42501", "42704", "42883", "42P01", "3F000"];
 
 /// The kinds of object that the tenant's group role can own. The application's logins are members of that role.
@@ -84,14 +84,14 @@ pub fn options(entries: &[Entry]) -> Option<&str> {
     entries.iter().find(is_it).map(|entry| entry.create.as_str())
 }
 
-/// Whether the backup's channel maps a role to the reader role. If so, the channel's migrations decide what the reader
-/// role may read.
+/// Whether the backup's channel maps some role name to the tenant's reader role. If so, the channel's migrations
+/// decide what the reader role may read.
 pub(super) fn names_reader(entries: &[Entry]) -> bool {
     options(entries).is_some_and(|comment| comment.contains("\"reader\": true"))
 }
 
 /// If the tenant's group role owned this object, returns SQL that gives the object back to that role. The owner matters
-/// because views and `SECURITY DEFINER` functions run with their owner's row-level security.
+/// because views and `SECURITY DEFINER` functions are subject to the row-level security policies of their owner.
 ///
 /// For a materialized view, the group role only gets `SELECT`, which it had implicitly as the owner.
 /// [`crate::schema::privileges::grant`] later chooses the view's owner for this version of PostgreSQL.
@@ -110,8 +110,9 @@ fn give_to_group(tenant: &TenantId, entry: &Entry) -> Option<String> {
     })
 }
 
-/// The statements of a privilege entry. Statements that switch to the grantor's role are left out. Grants to personal
-/// logins are left out too, because in a clone they would name the roles of the original tenant.
+/// Splits the SQL of a dump's privilege entry into statements. Statements that switch to the grantor's role are left
+/// out. Grants to personal logins are left out too, because in a clone those grants would name the roles of the
+/// original tenant.
 pub(super) fn grants(sql: &str, keeps_reader: bool) -> Vec<String> {
     let Ok(statements) = reeve_schema::split("the dump", sql) else {
         return vec![sql.to_owned()];

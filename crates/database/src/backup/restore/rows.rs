@@ -25,10 +25,12 @@ const BATCH_BYTES: usize = 4 << 20;
 /// PostgreSQL's own limit for a line of `COPY`.
 const ROW_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_BYTES: usize = 64 << 10;
-/// A rejected batch is split in halves until the bad rows are isolated. This many splits isolate about 500 bad rows per
-/// table. After that, a rejected batch is left out entirely.
+/// The maximum number of splits per table. A rejected batch is split in half repeatedly until the bad rows are
+/// isolated, and this limit is enough for about 500 bad rows. Once the limit is reached, a rejected batch is left out
+/// entirely.
 const SPLITS_MAX: u32 = 8_000;
-/// PostgreSQL also raises this SQLSTATE for a row that belongs in another partition.
+/// The SQLSTATE for a violated `CHECK` constraint. PostgreSQL also raises it for a row that belongs in another
+/// partition.
 const CHECK_VIOLATION: &str = "23514";
 
 /// Where the rows of one block go.

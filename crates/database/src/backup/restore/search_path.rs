@@ -20,8 +20,9 @@ const CURRENT: &str = "SELECT pg_catalog.current_schemas(false)::pg_catalog.text
 const ALL: &str = "SELECT nspname::text FROM pg_namespace \
     WHERE nspname NOT IN ('information_schema', '_reeve', '_reeve_agent', '_reeve_move') AND NOT starts_with(nspname, 'pg_') ORDER BY nspname <> 'public', 1";
 
-/// The functions that have no `search_path` of their own. Since PostgreSQL 17, index builds, refreshes and `ANALYZE`
-/// ignore the session's path, so such functions may fail there. On earlier versions this query returns no rows.
+/// Lists the functions that have no `search_path` of their own. Since PostgreSQL 17, the session's path is ignored
+/// while building an index, refreshing a materialized view or running `ANALYZE`. Such a function may then fail to
+/// resolve an unqualified name. On earlier versions this query returns no rows.
 const WITHOUT_OWN_PATH: &str = "SELECT f.oid::regprocedure::text, n.nspname::text \
     FROM pg_proc f JOIN pg_namespace n ON n.oid = f.pronamespace JOIN pg_language l ON l.oid = f.prolang \
     WHERE current_setting('server_version_num')::integer >= 170000 AND l.lanname NOT IN ('internal', 'c') \

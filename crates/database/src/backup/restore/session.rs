@@ -22,8 +22,8 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    /// Converts the error of a rejected statement. If the connection or the server is at fault instead, returns `Err`,
-    /// so that the whole step is retried.
+    /// Converts the error of a rejected statement. If the fault lies with the connection or the server and not with
+    /// the statement, returns `Err`, so that the operation retries its current step.
     ///
     /// `definition` is the statement's SQL. Names that occur in it are not redacted from the rejection's reason.
     pub fn of(error: sqlx::Error, definition: &str) -> Result<Rejection, Error> {
@@ -106,8 +106,8 @@ pub(super) async fn in_parallel(
     Ok(failed)
 }
 
-/// Retries the failed jobs until a pass makes no progress. A dump does not record what a function's body depends on, so
-/// a job may fail until a later job has created an object that it needs.
+/// Retries the failed jobs until a pass makes no progress. A dump does not record what a function's body depends on. A
+/// job may therefore fail only because it needs an object that a later job creates.
 pub(super) async fn retry(session: &mut PgConnection, mut failed: Failed) -> Result<Failed, Error> {
     loop {
         let count = failed.len();

@@ -1,4 +1,5 @@
-//! Records a database's tables and their recent changes, and decides whether decoded rows may be sent. It does no I/O.
+//! Records a database's tables and their recent schema changes, and decides whether decoded rows may be sent. This
+//! module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub(in crate::cdc) struct Journal {
     pub(super) version: u32,
     /// The state of each table at the last poll.
     pub(super) tables: BTreeMap<u32, Record>,
-    /// The changes that a slot may still decode, oldest first.
+    /// The schema changes whose markers a slot may still decode, oldest first.
     pub(super) entries: Vec<Entry>,
     /// For each stream, the PostgreSQL timeline from which it last sent events. The key is the name of the stream's
     /// slot.
@@ -31,9 +32,10 @@ pub(super) struct Record {
     /// The OID of the table's row in `pg_publication_rel`. The OID changes whenever the table is removed from the
     /// publication and added again.
     pub membership: Option<u32>,
-    /// The table's file. It changes with a rewrite, but also with `TRUNCATE` and `VACUUM FULL`.
+    /// Identifies the table's data file. The value changes when the table is rewritten, but also on `TRUNCATE` and
+    /// `VACUUM FULL`.
     file: u32,
-    /// Changes when any column is altered.
+    /// A value that changes whenever a column is altered.
     attributes: u64,
     /// Hashes of the enum labels and composite types that the table's columns use. Altering a label or type changes
     /// the table's values without writing any row.
@@ -63,7 +65,7 @@ pub(in crate::cdc) enum Verdict<'a> {
         old: &'a Table,
         new: &'a Table,
     },
-    /// Skip the rows that commit before this LSN. A later marker makes the table outdated.
+    /// Skip the rows that commit before this LSN. A later marker makes the table outdated, so the table will be resent.
     SkipUntil(u64),
     /// Skip the rows. The marker for the table's drop follows.
     Dropped,
@@ -73,8 +75,9 @@ pub(in crate::cdc) enum Verdict<'a> {
 }
 
 impl Journal {
-    /// Replaces the records with `live`. Adds an entry for each table that has changed, and for the table with the OID
-    /// `unknown`. The caller fills in each entry's `xid`. Returns whether the journal has changed.
+    /// Replaces the records with `live`, and adds an entry for each table that has changed. If `unknown` holds a
+    /// table's OID, that table gets an entry even if it looks unchanged. The caller fills in each entry's `xid`.
+    /// Returns whether the journal has changed.
     pub(super) fn update(&mut self, mut live: BTreeMap<u32, Record>, unknown: Option<u32>) -> bool {
         let (known, count) = (&self.tables, self.entries.len());
         let ids: BTreeSet<u32> = known.keys().chain(live.keys()).copied().collect();
@@ -118,9 +121,9 @@ impl Journal {
     /// The verdict for a `Relation` message in the transaction that commits at `lsn`. The last poll must have seen that
     /// transaction.
     ///
-    /// The message identifies columns only by name, and masking rules match by name. After a rename or a drop, a column
-    /// could have another column's name, and get the wrong rule. So a masked row is sent only if no column was renamed
-    /// or dropped between that row and the last poll.
+    /// The message identifies columns only by name, and masking rules match by name. After a rename or a drop, a
+    /// column could take over another column's name, and get the wrong rule. A masked row is therefore sent only if no
+    /// column was renamed or dropped between the row's commit and the last poll.
     pub(in crate::cdc) fn judge(&self, relation: &Relation, lsn: u64, is_masked: bool) -> Verdict<'_> {
         let is_later = |entry: &&Entry| entry.table == relation.id && entry.lsn.is_none_or(|end| end > lsn);
         let later: Vec<&Entry> = self.entries.iter().filter(is_later).collect();
@@ -204,7 +207,8 @@ mod tests {
     use crate::cdc::pgoutput;
     use crate::cdc::table::Column;
 
-    /// Each letter of `columns` names a column, and its position is the column's number. `_` is a dropped column.
+    /// Each letter of `columns` names a column, and the letter's position is the column's number. `_` is a dropped
+    /// column.
     fn record(columns: &str) -> Record {
         let columns = (1..).zip(columns.chars()).filter(|(_, name)| *name != '_');
         let column =
@@ -263,11 +267,11 @@ mod tests {
             ("ka kb", "kb", ["SkipUntil(10)", "SkipUntil(10)"]),
             // Column `b` was dropped, column `a` was renamed to `b`, and a new column `a` was added.
             ("kba k_ba", "kba", ["Send", "SkipUntil(10)"]),
-            // Column `a` was called `b` for a while.
+            // Column `a` was renamed to `b` and back again between two polls.
             ("ka", "kb", ["Unknown", "Unknown"]),
             ("ka k_b", "kb", ["Unknown", "Unknown"]),
-            // Column `c` cannot be announced early, because the first marker describes the table without `c`, and
-            // would remove that column from the sink again.
+            // Column `c` cannot be announced ahead of its marker. The marker for `b` arrives first and describes the
+            // table without `c`, so it would remove `c` from the sink again.
             ("ka kab kabc", "kabc", ["Unknown", "Unknown"]),
         ] {
             let journal = journal(polls.split(' ').map(record));

@@ -2,8 +2,8 @@
 //! migration or the application's writes fail.
 //!
 //! PostgreSQL refuses updates and deletes in a published table without a replica identity, and refuses to make a
-//! published table unlogged. The tables at risk are guessed from the script's keywords. Removing a table needlessly
-//! only causes a resend.
+//! published table unlogged. The tables at risk are guessed from the keywords in the migration's script. If a table is
+//! removed unnecessarily, the only cost is that the streams resend it.
 
 use reeve_domain::TenantId;
 use reeve_schema::Script;
@@ -14,13 +14,15 @@ use crate::cdc::objects;
 use crate::error::Error;
 use crate::server::Server;
 
-/// Waiting this long is harmless, since the migration needs a stronger lock on the same table anyway.
+/// How long to wait for a table's lock when removing the table from the publication. A long wait is harmless, because
+/// the migration needs a stronger lock on the same table anyway.
 const LOCK_TIMEOUT: &str = "20s";
 
-/// Whether the migration role is enabled or still has a session. An expired password does not end a session.
+/// Whether the migration role is enabled or still has a session. Sessions are checked too, because a session stays
+/// open after the role's password has expired.
 const IS_RUNNING: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = current_database() || '_mig' \
     AND (rolcanlogin AND rolvaliduntil > now() OR oid IN (SELECT usesysid FROM pg_stat_activity)))";
-/// The fields of [`Published`].
+/// Selects the fields of [`Published`] for each published table.
 const PUBLISHED: &str = "SELECT c.oid::regclass::text, c.relname::text, \
         ARRAY(SELECT relname::text FROM pg_class WHERE oid = ANY (parents)), \
         ARRAY(SELECT conname::text FROM pg_constraint WHERE contype IN ('p', 'u') \
@@ -46,18 +48,18 @@ struct Published {
     quoted: String,
     name: String,
     parents: Vec<String>,
-    /// The constraints on which its replica identity depends.
+    /// The constraints on which the table's replica identity depends.
     constraints: Vec<String>,
     /// The columns of the replica identity's index.
     key: Vec<String>,
     /// Whether a column in `key` has a type or a collation that can be dropped.
     has_custom_key: bool,
-    /// `REPLICA IDENTITY FULL`.
+    /// Whether the table has `REPLICA IDENTITY FULL`.
     is_full: bool,
 }
 
-/// Removes the tables that `script` puts at risk from the publication. With `None`, the statements are unknown, so it
-/// removes all tables.
+/// Removes a table from the publication if `script` puts that table at risk. If `script` is `None`, the migration's
+/// statements are unknown, so all tables are removed.
 ///
 /// Call it after the tenant's migration role is enabled and before the script runs. Once that role is disabled, the
 /// streams publish the tables again and resend them.
@@ -123,7 +125,8 @@ impl Published {
         let drops_key = self.key.iter().any(drops);
         let is_named = statement.has(&self.name);
 
-        // A later statement could alter the table through its new parent, without naming the table.
+        // These clauses give the table a new parent. A later statement could then alter the table through that
+        // parent, without naming the table.
         let gets_another_name = is_named && any(&["attach partition", "inherit"]);
         let is_altered = (is_named || self.parents.iter().any(|name| statement.has(name)))
             && (changes_kind || drops_key || any(&["rename"]));
@@ -138,10 +141,12 @@ impl Published {
     }
 }
 
-/// The words of some SQL in lower case, each surrounded by spaces, without `COLUMN`, `IF` and `EXISTS`.
+/// SQL text that is normalised for searching. Each word is in lower case and surrounded by spaces. The words `COLUMN`,
+/// `IF` and `EXISTS` are removed.
 struct Words {
     text: String,
-    /// The SQL uses PL/pgSQL's `EXECUTE`. `DROP COLUMN %I` and `DROP COLUMN %s` then appear as `drop i` and `drop s`.
+    /// Whether the SQL uses PL/pgSQL's `EXECUTE`. Such SQL may have format strings like `DROP COLUMN %I` or `DROP
+    /// COLUMN %s`, which appear in `text` as `drop i` and `drop s`.
     is_dynamic: bool,
 }
 

@@ -41,8 +41,8 @@ pub(super) const MARKER: &str = "reeve_cdc";
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// The pause after a poll is at least this many times the poll's duration, which limits the load with many tables.
 const PAUSE_FACTOR: u32 = 20;
-/// The pause before polling again for a transaction that is not visible yet. A commit can be decoded while it still
-/// waits for a synchronous standby, before other sessions see it.
+/// The pause before polling again when a decoded transaction is not yet visible to the poll. This can happen while the
+/// commit waits for a synchronous standby: the commit can already be decoded, but other sessions cannot see it yet.
 const VISIBLE_POLL: Duration = Duration::from_millis(100);
 const DUPLICATE_OBJECT: &str = "42710";
 /// The SQLSTATEs for a table, a schema or a publication membership that no longer exists.
@@ -70,12 +70,13 @@ const NEEDS_WRITERS_GONE: &str = "SELECT version % 10000 < CASE version / 10000 
     WHEN 17 THEN 5 ELSE 0 END FROM CAST(current_setting('server_version_num') AS integer) AS version";
 
 /// Whether streams poll on this server. They always poll on a shared server, even if the admin account is a superuser.
-/// The account's privileges may change there, and a stream must keep using the objects that it installed.
+/// On a shared server the account's privileges may change, and a running stream cannot switch between event triggers
+/// and polling.
 pub fn is_used(server: &Server) -> bool {
     server.is_shared() || !server.capabilities().has(Capability::EventTriggers)
 }
 
-/// Polls one database for a stream. It opens its session when it first needs one.
+/// Polls one database on behalf of a stream. The session is opened on first use.
 pub struct Poller<'a> {
     server: &'a Server,
     database: &'a str,
@@ -175,7 +176,8 @@ pub async fn set_timeline(
     poll(server, session, note).await.map(drop)
 }
 
-/// Creates the publication, and adds the selected tables to it. Returns false if a running migration prevented that.
+/// Creates the publication, and adds the selected tables to it. Returns false if a table could not be added because a
+/// migration is running.
 pub(super) async fn install(
     server: &Server,
     session: &mut PgConnection,
@@ -305,9 +307,11 @@ async fn commit(session: &mut PgConnection, journal: &mut Journal) -> Result<(),
 
 /// Adds a table to the publication. Returns false if a migration is running.
 ///
-/// The table is skipped if it was dropped or became unfit for streaming in the meantime. The snapshot detects that
-/// case later. The timeout for the `SHARE` lock is shorter than `deadlock_timeout`, so in a deadlock this session
-/// fails and the tenant's session does not.
+/// The table is skipped if it was dropped or became unfit for streaming since the last poll. The stream notices that
+/// later, when it takes its snapshot.
+///
+/// With `needs_writers_gone`, the table is locked in `SHARE` mode first. The timeout for that lock is shorter than
+/// `deadlock_timeout`, so in a deadlock this session fails and the tenant's session continues.
 async fn publish(
     server: &Server,
     session: &mut PgConnection,

@@ -22,7 +22,8 @@ use crate::machine::request::SavedResult;
 use crate::machine::state::{Change, ENDED_MAX, State};
 use crate::tenant::resolve::{self, Resolution};
 
-/// A change can start or end other operations. Its audit record names at most this many of them.
+/// A change can start or end operations as a side effect. The change's audit record names at most this many of those
+/// operations.
 const BESIDE_MAX: usize = 16;
 
 /// The result of applying an entry.
@@ -32,7 +33,7 @@ pub struct Applied {
     /// The state's revision after the entry. The revision stays the same if the entry changed nothing.
     pub revision: Revision,
     pub outcome: Result<Answer, Refusal>,
-    /// Shared between the archive and the buffer that watchers read.
+    /// The entry's events. They are in an `Arc`, because both the archive and the watchers' buffer keep them.
     pub events: Arc<[Event]>,
     pub record: Option<Arc<Record>>,
     /// Ended operations that were removed from State, to be archived.
@@ -126,8 +127,8 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 /// Applies a command atomically.
 ///
 /// Most commands run on a clone of the state, and the clone replaces the state on success. Cloning is cheap, but each
-/// part of the clone must be copied when it is modified. To avoid most of that copying, a command can run in place if
-/// it makes all of its checks before it changes anything.
+/// part of the clone must be copied when it is modified. To avoid most of that copying, some commands run directly on
+/// the state ("in place"). That is safe only for a command that makes all of its checks before it changes anything.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
@@ -322,8 +323,8 @@ fn events(
     // immediately.
     for operation in turned.iter().filter(|o| state.operations.contains_key(&o.id)) {
         events.push(Event::Operation(operation.id.clone()));
-        // A tenant stops resolving when its deletion begins. A change to a different tenant can let a queued deletion
-        // begin. The loop above does not cover the tenant being deleted in that case, so send its event here.
+        // A change to tenant A can start the queued deletion of tenant B, and B then stops resolving. The loop above
+        // covers only the tenants that the change affects directly, so add the event for B here.
         let leaves = operation.kind == Kind::Offboard && change.tenant.as_ref() != Some(&operation.tenant);
         let tenant = state.tenants.get(&operation.tenant).filter(|_| leaves);
         events.extend(tenant.map(|tenant| Event::Resolves(Box::new(resolve::of(state, tenant)))));

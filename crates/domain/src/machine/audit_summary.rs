@@ -1,6 +1,6 @@
 //! Joins many items into one line of bounded length for an audit record.
 
-/// The most bytes of items and separators in one line.
+/// The maximum size of a line's items and separators, in bytes.
 const BYTES_MAX: usize = 4_000;
 
 /// Joins as many items as fit, and appends the number of omitted items.

@@ -1,4 +1,5 @@
-//! A log entry: a command with its actor, its timestamp and the revisions that authorized it.
+//! A log entry. It holds a command, the command's actor and timestamp, and the revisions of the rights and policies
+//! under which the command was authorized.
 
 use serde::{Deserialize, Serialize};
 

@@ -18,7 +18,7 @@ pub(crate) fn object(state: &State, change: &Change) -> Hash {
         return digest::of(&(&change.resource, &state.keys));
     }
     if let Some(name) = change.resource.strip_prefix(schema::RESOURCE_PREFIX) {
-        // The channel lists the hashes of its chunks, so this covers the content of every file.
+        // A channel lists the hashes of its files' chunks, so the channel's hash covers the content of every file.
         let channel = Name::parse(name).ok().and_then(|name| state.schemas.get(&name));
         return digest::of(&(&change.resource, channel));
     }

@@ -41,7 +41,7 @@ pub enum Refusal {
         /// What to do.
         next: String,
     },
-    /// Another tenant holds the claim.
+    /// Another tenant already uses this claim, such as a slug.
     #[error("{0} is taken by another tenant; choose another one")]
     ClaimTaken(Claim),
     /// No such region.
@@ -107,7 +107,7 @@ pub enum Refusal {
     /// The epoch, attempt or sequence is older than the current one.
     #[error("{0}")]
     Fenced(String),
-    /// The keys cannot be changed this way now.
+    /// The current state of the keys does not allow this change.
     #[error("{0}")]
     Keys(String),
     /// No such node.
@@ -129,7 +129,8 @@ pub enum Refusal {
         needs: u32,
         /// The version of this cluster.
         is: u32,
-        /// The nodes that prevent raising the version, if the answering node knows them.
+        /// The nodes that prevent raising the version. Empty if the node that answers the request does not know which
+        /// nodes those are.
         behind: String,
     },
     /// A new node runs a release that cannot read this cluster's log.

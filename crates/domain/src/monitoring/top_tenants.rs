@@ -19,7 +19,7 @@ pub enum By {
 }
 
 impl By {
-    /// The figure by which a load is ranked.
+    /// Extracts the value to rank by from a tenant's load.
     pub fn value(self, load: &Load) -> f64 {
         match self {
             By::QueryTime => load.query_seconds,

@@ -30,7 +30,7 @@ use crate::values::{Name, Slug};
 /// An agent reports this code if it has replayed a WAL archive to the end and found no complete database for the
 /// tenant.
 pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
-/// The most tenants that are recovered at once. A drain moves one at a time.
+/// The maximum number of tenants that are recovered at once. A drain moves one tenant at a time.
 const CONCURRENT_RECOVERIES: usize = 4;
 
 /// The kind of evacuation, with its options.
@@ -38,7 +38,8 @@ const CONCURRENT_RECOVERIES: usize = 4;
 #[serde(deny_unknown_fields)]
 pub enum Plan {
     Drain {
-        /// The name of the target group, or of a region if no group has that name. `None`: the group's own region.
+        /// The target group's name. If no group has this name, it is read as a region's name. `None` means the region
+        /// of the drained group.
         to: Option<Name>,
     },
     Recover(Recovery),
@@ -52,7 +53,7 @@ pub struct Recovery {
     pub to: Name,
     /// The preferred method. If it is not possible, the next is tried, in the order `Server`, `Archive`, `Backup`.
     pub method: Method,
-    /// Microseconds since the Unix epoch. `None`: the end of the WAL archive.
+    /// The time to recover to, in microseconds since the Unix epoch. `None` means the end of the WAL archive.
     pub micros: Option<i64>,
 }
 
@@ -82,17 +83,19 @@ pub struct Evacuation {
     pub tenants: Vec<Entry>,
     /// Set if the whole server is restored.
     pub server: Option<ServerRestore>,
-    /// Why the whole server is not restored. Set only if the plan allows a whole-server restore.
+    /// Why the recovery does not use a whole-server restore although its plan allows that method. `None` in all other
+    /// cases.
     pub why_not_server: Option<String>,
     /// Why the evacuation has stopped. Its remaining tenants are then not moved or recovered.
     pub stopped: Option<String>,
     /// What an upgrade found when it compared the two groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<Check>,
-    /// How its tenants are moved. `None`: offline, as before cluster version 11.
+    /// How the tenants are moved. `None` means offline moves, the only kind before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
-    /// Set once a recovery has compared the WAL archive with a restored registry.
+    /// How the lost group's WAL archive differs from the registry. A recovery makes this comparison only if the
+    /// registry was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<Listing>,
 }
@@ -128,7 +131,8 @@ pub enum Progress {
         reason: String,
         detail: String,
     },
-    /// The tenant had been deleted after the registry's backup, and the registry has now deleted it too.
+    /// The registry was restored from a backup that predates this tenant's deletion. The recovery found out that the
+    /// tenant had been deleted, so the registry deleted it again.
     Deleted {
         is_erased: bool,
     },
@@ -143,7 +147,7 @@ pub struct Start {
     pub accept_differences: Accept,
     /// The tenants to evacuate. An empty list means all of the group's tenants.
     pub tenants: Vec<TenantId>,
-    /// How its tenants are moved. `None`: offline, as before cluster version 11.
+    /// How the tenants are moved. `None` means offline moves, the only kind before cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
     /// The sizes of the databases, as their agent last reported them. Set only if `options` is set.
@@ -215,7 +219,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
             let why = format!("is not fenced; if it is lost, run `reeve group fence {}`", group.name);
             return Err(Refusal::field("group", why));
         }
-        // A repeated recovery must still name the unknown databases, even if it has no tenants left to recover.
+        // Keep the previous recovery's listing, which names the archived databases that the registry does not know. A
+        // repeated recovery must still report them, even if it has no tenants left to recover.
         evacuation.listing = state.evacuations.get(&order.group).and_then(|former| former.listing.clone());
         whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
     }
@@ -257,8 +262,8 @@ pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
     if !due(state).contains(&order.group) {
         return Ok(Change::none());
     }
-    // Remove the evacuation from State while it starts a tenant's operation. An evacuation in State may reserve its
-    // target group, and the reservation would then keep out the evacuation's own tenants.
+    // Take the evacuation out of State while a tenant's operation is started. As long as the evacuation is in State,
+    // it may reserve its target group. That reservation would keep out even the evacuation's own tenants.
     let mut evacuation = remove_from_state(state, &order.group)?;
     evacuation.record_outcomes(state);
     evacuation.review_upgrade();
@@ -458,7 +463,8 @@ impl Evacuation {
     }
 
     /// The outcome of a tenant's operation, if the entry is still marked as running but the operation has ended. A
-    /// stuck operation counts as ended, unless the other tenants are waiting for it to restore the whole server.
+    /// stuck operation counts as ended. The exception is the operation that restores the whole server, because the
+    /// other tenants depend on it.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
         let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {

@@ -9,7 +9,7 @@ use crate::ids::Stamp;
 const DAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 const EVERY_DAY: u8 = 0x7f;
 const DAY_MINUTES: u16 = 24 * 60;
-/// 1 January 1970 was a Thursday.
+/// The index in `DAYS` of the Unix epoch's weekday. 1 January 1970 was a Thursday.
 const FIRST_WEEKDAY: u64 = 3;
 
 /// A maintenance window. If its end time is earlier than its start time, it runs into the next day.

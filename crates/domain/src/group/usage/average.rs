@@ -11,7 +11,7 @@ use crate::values::Name;
 
 /// The time constant of the moving average.
 const WINDOW_MS: u64 = 3_600_000;
-/// The time that a group's first report covers.
+/// The length of time that a group's first report is assumed to cover.
 const SAMPLE_MS: u64 = 5_000;
 
 /// The averages that the leader has computed from the primaries' reports.
@@ -55,7 +55,8 @@ impl Averages {
             let Some(load) = report.databases.get(id) else {
                 continue;
             };
-            // A new tenant's average starts at zero, so its first burst weighs no more than another tenant's.
+            // A new tenant's average starts at zero, not at its first sample. Otherwise a burst in that sample would
+            // count more than the same burst from an existing tenant.
             let before = self.tenants.get(id).map_or(0.0, |known| known.query_seconds);
             let average = Average {
                 at: now,
@@ -72,7 +73,7 @@ impl Averages {
         average.filter(|average| now.millis_since(average.at) <= FRESH_MS)
     }
 
-    /// The time that a group's averages cover, if they are recent.
+    /// The length of time that a group's averages cover, or `None` if the group has no recent report.
     pub fn window_ms(&self, group: &Name, now: Stamp) -> Option<u64> {
         let watched = self.groups.get(group)?;
         (now.millis_since(watched.at) <= FRESH_MS).then_some(watched.window_ms)

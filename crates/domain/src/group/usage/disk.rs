@@ -76,13 +76,13 @@ impl Disk {
 /// The free space of one disk during the last hour.
 #[derive(Clone, Debug, Default)]
 pub struct Trend {
-    /// Seconds on any steady clock, and free bytes.
+    /// Each sample is a time in seconds, from any monotonic clock, and the free bytes at that time.
     samples: VecDeque<(u64, u64)>,
 }
 
 impl Trend {
-    /// Adds a sample, and returns the seconds until the disk is full. The rate is a least-squares fit, since WAL and
-    /// temporary files come and go.
+    /// Adds a sample, and returns the seconds until the disk is full. Free space fluctuates as WAL and temporary files
+    /// come and go, so the fill rate is a least-squares fit over all samples.
     pub fn add(&mut self, now_s: u64, free_bytes: u64) -> Option<u64> {
         // Start over after a disk is enlarged or cleaned up. The old samples would distort the rate for an hour.
         if self.samples.iter().all(|(_, free)| free_bytes / 2 > *free) {

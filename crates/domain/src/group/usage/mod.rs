@@ -21,8 +21,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
-/// The capability that an agent reports if it can list the largest tables, and checks a session's start times before
-/// it signals that session.
+/// The capability of an agent that has two diagnostic features. It can list the largest tables. And before it signals
+/// a session, it checks the start times in the request, so that it does not signal another session with the same pid.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;

@@ -61,8 +61,8 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     changed.collect()
 }
 
-/// Finds a group's shortage. If the affected member sends no report, a known shortage continues as long as the
-/// member's agent still has the capability to report usage.
+/// Finds a group's shortage. A known shortage continues while the affected member sends no report. The exception is a
+/// member whose agent no longer supports usage reports: its shortage ends.
 fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) -> Option<Shortage> {
     for member in &group.members {
         let shortage = Shortage::Disk(member.name.clone());

@@ -49,7 +49,8 @@ impl<'a> Description<'a> {
         }
     }
 
-    /// Raises the version, for a command that uses a field or a variant of a later release.
+    /// Raises `since` to `version` if `is_used` is true. Call this for a field or a variant that a later release added
+    /// to the command.
     pub(crate) fn since_if(mut self, version: u32, is_used: bool) -> Self {
         if is_used {
             self.since = self.since.max(version);
@@ -57,7 +58,7 @@ impl<'a> Description<'a> {
         self
     }
 
-    /// Raises the version to the first one that can store `accept`.
+    /// Raises `since` to the first cluster version that supports this value of `accept`.
     pub(crate) fn accepting(self, accept: Accept) -> Self {
         self.since_if(RELEASE_0_2, accept == Accept::Everything)
             .since_if(RELEASE_0_4, accept == Accept::Definitions)
@@ -102,11 +103,11 @@ pub enum Requirement<'a> {
     Token,
     /// A response from the identity provider. A sign-in call or a controller has already verified the response.
     Provider,
-    /// A caller who may do this action, to this tenant or to the fleet.
+    /// A caller who may do this action on the given tenant, or on the fleet if no tenant is given.
     Action(Action, Option<&'a TenantId>),
     /// The leader's controllers, or a caller who may do this action.
     PilotOr(Action, Option<&'a TenantId>),
-    /// A caller who may do this action, or this node when it rejoins under a new id.
+    /// A caller who may do this action, or the given node itself, for example when it rejoins under a new id.
     ActionOrNode(Action, NodeId),
     /// A node that was given the root key, or a caller who may do this action.
     RootKeyOr(Option<Action>),
@@ -160,12 +161,12 @@ pub enum Effect<'a> {
     Store(&'a Name),
     /// The tenants in this group's evacuation.
     Evacuation(&'a Name),
-    /// The resources that this request for approval is about.
+    /// The resources that this approval request refers to.
     Approval(&'a ApprovalId),
 
     /// Creates a tenant, in any of its regions.
     Creates(&'a tenant::Create),
-    /// Like `Creates`, but does not count as `tenant.create`.
+    /// Like `Creates`, but policies do not check the command as `tenant.create`.
     TriesImport(&'a tenant::Create),
     /// May change the tenant's labels.
     Updates(&'a tenant::Update),
@@ -183,7 +184,7 @@ pub enum Effect<'a> {
     /// Lets an agent join this group. This affects all of the group's tenants, because a standby receives every
     /// database.
     AddsMember(&'a Name),
-    /// Creates a credential for a role, limited to these tenants if there are any.
+    /// Creates a credential for a role. If the set of tenants is not empty, the credential is limited to those tenants.
     Credential(Role, &'a BTreeSet<TenantId>),
     /// Sends the rows of the source's tenants to a sink.
     CreatesStream(&'a Spec),

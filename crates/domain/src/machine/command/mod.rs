@@ -88,7 +88,8 @@ pub enum Command {
     /// Records that a service is about to receive the current password.
     ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
-    /// Starts a queued operation that waits only because operations on unreachable servers use up its region's limit.
+    /// Starts a queued operation although its region is at the concurrency limit. The leader does this when the limit
+    /// is reached only because of operations on unreachable servers.
     BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),
@@ -320,8 +321,7 @@ impl Command {
 
             Command::Found(order) =>
                 Description::new(order.version, "cluster.found", Requirement::Founding, Effect::Plain),
-            // Use `FIRST`, because every node must be able to read this command, whichever version it raises the
-            // cluster to.
+            // Use `FIRST`, because every node must be able to read this command, regardless of the target version.
             Command::RaiseVersion(order) =>
                 Description::new(FIRST, "cluster.raise_version", Requirement::Pilot, Effect::Plain)
                     .detail(move || format!("to {}", order.to)),

@@ -84,8 +84,8 @@ pub fn supports(member: &Member, goal: Goal) -> bool {
     !goal.must_be_announced() || member.facts.steps.contains(goal.as_str())
 }
 
-/// Assigns an operation's steps to agents when the operation leaves the queue. The earlier assignment may be outdated,
-/// because the tenant may have moved to another group in the meantime.
+/// Reassigns an operation's steps to agents when the operation leaves the queue. The steps were first assigned when
+/// the operation was created, but the tenant may have moved to another group since then.
 pub(super) fn assign(state: &State, operation: &mut Operation) {
     for step in &mut operation.steps {
         let (StepAssignee::Agent(agent), Ok(group)) =

@@ -11,7 +11,7 @@
 //! A scan is read-only and has nothing to undo, so a failed scan becomes `undone` at once.
 //!
 //! A change to a tenant, such as a new allowlist, is first stored in the operation. The tenant's row is updated only
-//! after the change has taken effect. Until then the row has the old values, and an undo restores them from there.
+//! after the change has taken effect. Until then the row keeps the old values, so an undo can read them from the row.
 
 mod executor;
 pub mod plan;
@@ -113,7 +113,7 @@ pub enum Kind {
     Expire,
     /// Replaces a tenant's database.
     Restore,
-    /// Restores a tenant on another group after its own group was lost.
+    /// Restores a tenant of a lost group onto another group.
     Recover,
     Export,
     /// Migrates a tenant that is in use to another schema version.
@@ -216,8 +216,8 @@ impl Operation {
     }
 
     /// Returns `Some` if the operation can no longer be undone, for example because it drops a database or has
-    /// published a password. The two texts are for the refusal: the tenant's state, and the reason why an undo is
-    /// impossible.
+    /// published a password. The two strings go into the refusal of a cancellation. The first describes the tenant's
+    /// state, and the second explains why an undo is impossible.
     fn stays_forward(&self) -> Option<(&'static str, &'static str)> {
         if let Some(task) = &self.task {
             return task.workflow().stays_forward(self);
@@ -385,8 +385,8 @@ pub(crate) fn follow_primary(state: &mut State, at: Stamp, group: &Name) {
         let steps = operation.steps.iter_mut().enumerate();
         for (index, step) in steps.filter(|(_, step)| runs_here(state, step, &operation.tenant)) {
             step.addressee = primary.clone();
-            // Use a new attempt number. For a known number, the agent would return the result from its journal
-            // instead of running the step.
+            // Use a new attempt number. If the agent has seen the number before, it returns the result from its
+            // journal instead of running the step.
             if let Some(direction) = direction.filter(|_| index == operation.cursor) {
                 step.open_again(at, direction);
                 step.first_attempt += 1;

@@ -149,7 +149,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         epoch: group.epoch,
         timeout_ms: step.timeout_ms,
         not_before,
-        // An undo gets no desired change, because it restores the old values that are still in the tenant's row.
+        // An undo does not need `wanted`. It restores the old values, which are still in the tenant's row.
         wanted: operation.wanted.clone().filter(|_| direction == Direction::Forward),
         leaked: is_leaked(operation),
         ends_all: operation.ends_all,

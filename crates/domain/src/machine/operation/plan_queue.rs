@@ -8,7 +8,7 @@ use crate::machine::operation::{Load, Operation, StartOperation, waits_for_tenan
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// The most operations that are started in one round.
+/// The maximum number of operations that one call to `plan` starts.
 const AT_ONCE_MAX: usize = 16;
 
 /// The reason why a queued operation waits, or `None` if it is about to start.

@@ -85,13 +85,14 @@ impl Limits {
     pub const PER_REGION: std::ops::RangeInclusive<u32> = 1..=1_000;
 }
 
-/// The most queued operations in the cluster.
+/// The maximum number of queued operations in the cluster.
 pub const QUEUED_MAX: usize = 10_000;
 /// Extra queue capacity for urgent operations, so that a full queue does not keep them out.
 pub const QUEUED_URGENT_MAX: usize = 1_000;
-/// The most operations that may be queued for one tenant.
+/// The maximum number of queued operations for one tenant.
 pub const QUEUED_PER_TENANT_MAX: usize = 8;
-/// The most operations with a shared lock, such as backups, on one server. They do not count towards [`Limits`].
+/// How many operations with a shared lock, such as backups, may run at once on one server. These operations do not
+/// count towards [`Limits`].
 pub const SHARED_PER_SERVER: u32 = 4;
 /// The reason code of a queued operation that can no longer run, because its tenant is gone or is in the wrong state.
 pub(crate) const IMPOSSIBLE: &str = "NOT_POSSIBLE_ANY_MORE";
@@ -129,8 +130,8 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
     Ok(Change::of("operations/limits".to_owned()))
 }
 
-/// The leader's command to start a queued operation that waits only because operations on unreachable servers use up
-/// its region's limit.
+/// Starts a queued operation although its region is at the concurrency limit. The leader proposes this command when
+/// the limit is reached only because of operations on unreachable servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartOperation {
@@ -201,8 +202,8 @@ pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Resul
     preempted.map_or(Ok(()), |preempted| report::preempt(state, at, &preempted, &id))
 }
 
-/// The background operation that must be preempted, because it uses the database that `to` needs. For example, a
-/// restore must not wait for a drill.
+/// Finds a background operation that is using the database that the operation `to` needs. The background operation
+/// must be preempted. For example, a restore must not wait for a drill.
 fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     if to.priority == Priority::Background || !to.kind.locks_database() {
         return None;
@@ -213,8 +214,8 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     found.map(|operation| operation.id.clone())
 }
 
-/// Applies priority inheritance. If the operation that holds the tenant is still queued and is less urgent than
-/// `behind`, that operation gets `behind`'s priority.
+/// Applies priority inheritance. The operation `behind` waits for the operation that holds its tenant. If that holder
+/// is still queued and is less urgent, the holder inherits the priority of `behind`.
 fn pass_on(state: &mut State, behind: &Operation) {
     let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
     if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
@@ -234,7 +235,8 @@ pub(crate) fn hurry(state: &mut State, at: Stamp, mut operation: Operation) -> C
     change
 }
 
-/// Starts the queued operations that can run after an operation of this tenant has released its locks or capacity.
+/// Starts the queued operations that are no longer blocked. Call this after an operation on `tenant` has released its
+/// locks or has stopped counting towards the limits.
 pub(crate) fn go_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     if state.queued.is_empty() {
         return;
@@ -248,7 +250,8 @@ pub(crate) fn queued_of<'a>(state: &'a State, tenant: &'a TenantId) -> impl Iter
     state.queued_operations().filter(move |o| &o.tenant == tenant)
 }
 
-/// Gives a free tenant to its next queued operation. Operations that are no longer possible are ended.
+/// If the tenant is unlocked, lets its next queued operation lock it. Queued operations that are no longer possible
+/// are ended.
 fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     loop {
         let known = state.tenants.get(tenant);
@@ -274,7 +277,7 @@ fn hand_on(state: &mut State, at: Stamp, tenant: &TenantId) {
     }
 }
 
-/// Gives the tenant to the operation, if the operation is still possible.
+/// Locks the tenant for the operation, if the operation is still possible.
 fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refusal> {
     if let Some(task) = &operation.task {
         return task::hold(state, at, &operation.tenant, &operation.id, task);
@@ -290,7 +293,7 @@ fn hold(state: &mut State, at: Stamp, operation: &Operation) -> Result<(), Refus
         Kind::Scan => scan::hold(tenant, &operation.id),
         Kind::Allow => allowlist::hold(tenant, &operation.id),
         Kind::Rotate => rotate::hold(tenant, &operation.id, operation.wanted.as_ref()),
-        // An onboarding already holds its tenant, because it locked the tenant when it created the tenant.
+        // An onboarding needs no lock here, because it creates its tenant already locked.
         _ => Ok(()),
     });
     held.map(drop)
@@ -312,8 +315,9 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
 /// Queued operations are ended and must be requested again, because they may have been cancelled after the snapshot.
 /// An operation stays queued only if it already holds its tenant and is not a deletion.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
-    // Abandon the operations that have a task. Such an operation may have finished after the snapshot, and repeating
-    // or undoing its steps would then replace live data. Deletions that have begun are not abandoned.
+    // Abandon the operations that have a `task`, such as restores and moves. Such an operation may have finished
+    // after the snapshot, and repeating or undoing its steps would then replace live data. Deletions that have begun
+    // are not abandoned.
     let why = "it was open in the backup that the registry was restored from; check its tenant";
     let drops_its_tenant = |o: &Operation| o.kind == Kind::Offboard && o.status != Status::Queued;
     report::abandon(state, at, why, |o| o.task.is_some() && !drops_its_tenant(o));
@@ -359,7 +363,8 @@ pub(crate) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Counts the running operations. `counts` selects the servers whose operations count towards their region's limit.
+    /// Counts the running operations. An operation counts towards its region's limit only if `counts` returns true for
+    /// its server.
     pub(crate) fn of(state: &'a State, counts: impl Fn(&Name) -> bool) -> Load<'a> {
         let mut load = Load::default();
         for operation in state.begun_operations() {

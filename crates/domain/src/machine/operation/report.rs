@@ -47,14 +47,14 @@ pub enum Outcome {
     Failed,
 }
 
-/// The most attempts before a step counts as failed.
+/// The maximum number of attempts before a step counts as failed.
 pub const FORWARD_ATTEMPTS_MAX: u32 = 5;
-/// The most attempts while an external server is unreachable or read-only. These attempts take 40 s in total, which is
-/// enough for the agent to report the outage. After that report, failed attempts are not counted.
+/// The maximum number of attempts while an external server is unreachable or read-only. These attempts take 40 s in
+/// total, which is enough for the agent to report the outage. After that report, failed attempts are not counted.
 const OUTAGE_ATTEMPTS_MAX: u32 = 10;
-/// The most attempts at an undo, or at a step that cannot be undone, before the operation is stuck.
+/// The maximum number of attempts to undo one step. If they all fail, the operation is stuck.
 pub const UNDO_ATTEMPTS_MAX: u32 = 20;
-/// The most lines of proof that are kept for one step.
+/// The maximum number of proof lines that are kept for one step.
 pub const PROOF_LINES_MAX: usize = 64;
 /// The reason code of an operation that a person cancelled.
 pub const CANCELLED: &str = "CANCELLED";
@@ -141,8 +141,8 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
                 Direction::Undo => advance(state, at, &mut operation)?,
             }
         }
-        // A swap is undone only if the agent reports that it failed, because only the agent knows that nothing was
-        // swapped. After a timeout the swap may have happened, so the step is retried instead of undone.
+        // Undo the operation here, because the agent's report of a failure proves that nothing was swapped. A timeout
+        // proves nothing: the swap may have happened. So after a timeout, the step is retried instead of undone.
         Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
             give_up(state, at, &mut operation, &report.code)?
         }
@@ -152,7 +152,7 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     Ok(store(state, at, operation))
 }
 
-/// After a step has succeeded, asks the operation's workflow what comes next, and does that.
+/// Continues after a successful step. The operation's workflow decides whether to advance, to replace steps or to fail.
 fn go_forward(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(), Refusal> {
     let next = operation.task.as_ref().map(|task| task.workflow().next(state, operation));
     match next {
@@ -214,8 +214,8 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     Ok(store(state, at, operation))
 }
 
-/// Ends an online move's pause if the pause has timed out. Unlike other timeouts, this applies even while a group is
-/// changing its primary.
+/// Ends an online move's pause if the pause has timed out. During the pause, clients delay the tenant's new
+/// transactions. Unlike other timeouts, this timeout applies even while a group is changing its primary.
 fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
     if supervise::is_finish_late(&operation, at) {
         let index = operation.cursor;
@@ -403,7 +403,7 @@ fn settle(state: &mut State, at: Stamp, operation: &mut Operation) -> Result<(),
         }
         Goal::KeepDoors => allowlist::keep(state, at, &operation.tenant, operation.wanted.as_ref()),
         Goal::PublishCredential => rotate::publish(state, at, operation),
-        // `steps` assigns every other goal to an agent.
+        // The `steps` function assigns all remaining goals to an agent.
         _ => Ok(()),
     }
 }
@@ -492,7 +492,8 @@ fn begin_undo(state: &mut State, at: Stamp, operation: &mut Operation) -> Result
     walk_back(state, at, operation, from)
 }
 
-/// Starts undoing the last step before `from` that needs an undo. If no such step is left, the operation ends.
+/// Searches backwards from index `from` (exclusive) for a step that needs an undo, and starts undoing that step. If no
+/// such step is left, the operation ends.
 ///
 /// If the operation created its tenant, it runs one more step before it ends. That step verifies that the tenant was
 /// removed completely.
@@ -534,7 +535,7 @@ pub(crate) fn end(state: &mut State, at: Stamp, operation: &mut Operation, statu
     operation.ended = Some(at);
     operation.locks.clear();
     if operation.kind == Kind::Rotate {
-        // Drop the password of an undone rotation, even though it is encrypted.
+        // Do not keep the rotation's new password in the ended operation, even in encrypted form.
         operation.wanted = None;
     }
     task::ended(state, at, operation);

@@ -45,7 +45,7 @@ pub enum Goal {
     DropRoles,
     ProveAbsence,
     Release,
-    /// No isolation finding prevents admitting the tenant.
+    /// The isolation check has found nothing that would prevent admitting the tenant.
     Audit,
     /// The HBA rules admit only the new allowlist.
     ChangeDoors,
@@ -83,13 +83,14 @@ pub enum Goal {
     RetireDatabase,
     /// The step's proof lists how the tenant's database differs from a backup.
     CompareBackup,
-    /// A lost group's server is restored, and its WAL is replayed. It exists alongside the target group's own server.
+    /// A lost group's server is restored, and its WAL is replayed. The restored server exists alongside the target
+    /// group's current server.
     RestoreServer,
     /// The target group runs the restored server instead of its previous server.
     ReplaceServer,
     /// The tenant's database in the restored server has the registry's credential.
     AdoptDatabase,
-    /// The migration command that the operation's actor supplied has run on the database.
+    /// The caller's migration command has run on the database.
     RunCommand,
     /// A deleted tenant's data is gone from this step's server and stores.
     EraseTenant,
@@ -101,7 +102,7 @@ pub enum Goal {
     UnpublishChanges,
     /// The copy on the target has a temporary login and a start position for applying the source's changes.
     AdmitChanges,
-    /// The source is closed, and the copy has all of its changes.
+    /// The source database is closed, and all of the source's changes are applied to the copy.
     FollowChanges,
     /// The copy has become the tenant's database on the target.
     FinishCopy,

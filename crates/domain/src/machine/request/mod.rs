@@ -19,9 +19,9 @@ pub(crate) use rows::{AnswerRow, RequestsBuilder};
 
 /// How long a result is saved.
 pub const REMEMBER_MS: u64 = 24 * 3_600_000;
-/// The most saved results of one principal.
+/// The maximum number of saved results for one principal.
 pub const PER_PRINCIPAL_MAX: u32 = 100_000;
-/// The most saved results in the cluster.
+/// The maximum number of saved results in the cluster.
 pub const ALL_MAX: usize = 1_000_000;
 /// One command drops at most this many expired results, which bounds the work per command.
 const SWEEP_MAX: usize = 64;
@@ -54,8 +54,8 @@ struct RequestRecord {
     remembered: SavedResult,
 }
 
-/// The table of saved results. Both indexes hold pointers to shared records. Each change to a persistent tree copies
-/// the neighbours of the changed element, and pointers are cheaper to copy than records.
+/// The table of saved results. Both indexes are copy-on-write trees, so each change copies the neighbours of the
+/// changed element. To make that copying cheap, the indexes hold pointers to shared records.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
     answers: OrdSet<ByOwner>,
@@ -136,7 +136,7 @@ impl Requests {
     }
 }
 
-/// Counts one more result for a principal, and returns the name string that all its results share.
+/// Counts one more result for a principal. Returns the principal's name as an `Arc` that all of its results share.
 fn count(counts: &mut OrdMap<Arc<str>, u32>, principal: &str) -> Arc<str> {
     if let Some((known, held)) = counts.get_key_value_mut(principal) {
         *held += 1;

@@ -49,7 +49,8 @@ impl Serialize for Times<'_> {
     }
 }
 
-/// The table as it is deserialized. The strings of the time index are only used for lookups, so they are borrowed.
+/// The table as it is deserialized. The strings in `by_time` are needed only to look up entries of `answers`, so they
+/// are borrowed from the input.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored<'a> {

@@ -31,7 +31,7 @@ use crate::tenant::isolation::Finding;
 use crate::tenant::{Class, Status, Tenant, erasure};
 use crate::values::{Claim, Name};
 
-/// The registry's state.
+/// The registry's state. A field that is marked "left out" is omitted when the state is serialized or hashed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct State {
@@ -68,7 +68,7 @@ pub struct State {
     /// Last record of each audit shard.
     #[serde(deserialize_with = "packed::map")]
     pub heads: OrdMap<Arc<str>, Head>,
-    /// The ranges of revisions that restores skipped. Left out while empty.
+    /// The ranges of revisions that were skipped when the registry was restored from a backup. Left out while empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaps: Vec<RevisionBump>,
     /// Isolation findings, open and recently closed. Left out while empty.
@@ -143,7 +143,8 @@ pub struct State {
     /// The scheduled verification of the audit stores. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit::store::verification::Verification::is_empty")]
     pub audit_verification: crate::audit::store::verification::Verification,
-    /// The sinks of each tenant's removed streams. An entry stays after its tenant is deleted. Left out while empty.
+    /// For each tenant, the sinks of change streams that have been removed. An entry stays after its tenant is
+    /// deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_sinks: OrdMap<TenantId, OrdSet<crate::tenant::lineage::Destination>>,
     /// Personal and read-only database logins. Some may have expired. Left out while empty.
@@ -162,11 +163,12 @@ pub struct State {
     /// The groups whose server is run by an external provider. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub external_groups: OrdMap<Name, crate::group::external::ExternalGroup>,
-    /// The pending confirmations of each group's primary. Clients are sent to a primary only after its agent confirms
-    /// that PostgreSQL admits them. Left out while empty.
+    /// The confirmations that the registry still awaits from each group's primary. Clients are sent to a primary only
+    /// after its agent confirms that PostgreSQL admits them. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub openings: OrdMap<Name, crate::group::primary_opening::Opening>,
-    /// The WAL position of each group's primary, and whether that primary went back in time. Left out while empty.
+    /// The WAL position of each group's primary, and whether that primary's data was reverted to an earlier state.
+    /// Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub wal_positions: OrdMap<Name, crate::group::reverted::Record>,
     /// Access policies and approvals. Left out while unused.
@@ -184,13 +186,14 @@ pub struct State {
     /// Where backups go. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub backup_stores: OrdMap<Name, backup::Store>,
-    /// The last test of each store that is about to be added or changed. Left out while empty.
+    /// A backup store is tested before it is added or changed. This is the last such test of each store. Left out
+    /// while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub store_checks: OrdMap<Name, backup::store::check::Check>,
-    /// The stores that are copies of others. Left out while empty.
+    /// The backup stores that are copies of other stores. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub store_copies: OrdMap<Name, backup::store::copy::StoreCopy>,
-    /// The stores that may not hold the registry's own backups. Left out while empty.
+    /// The backup stores that must not hold backups of the registry itself. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub stores_without_registry: OrdSet<Name>,
     /// The backup policy for tenants without a policy of their own. Left out while the built-in policy applies.
@@ -252,8 +255,8 @@ pub struct Node {
     pub api: String,
     pub peer: String,
     pub joined: Stamp,
-    /// The new id under which this node has rejoined. It is set while the cluster still needs the node to vote under
-    /// its old id.
+    /// The new id under which this node has rejoined. This field is set while the cluster still needs the node to vote
+    /// under its old id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<NodeId>,
 }
@@ -374,7 +377,8 @@ impl State {
     }
 
     /// Whether a group has a primary that is not about to be replaced. An external group is steady if its agent can
-    /// use the server. While a group is not steady, the steps of operations on it wait, and failed steps do not count.
+    /// use the server. While a group is not steady, its operations wait, and failed attempts do not count towards a
+    /// step's limit on attempts.
     pub fn is_steady(&self, group: &Name) -> bool {
         let replication = self.replication.get(group);
         replication.is_none_or(|r| r.phase == Phase::Steady)
@@ -382,7 +386,8 @@ impl State {
             && !self.is_reverted(group)
     }
 
-    /// Whether this agent is its group's primary now. Only the primary's reports of steps and checks count.
+    /// Whether this agent is its group's primary now. Callers use this to reject a former primary's reports about
+    /// steps and checks.
     pub fn is_primary(&self, group: &Group, agent: &Name) -> bool {
         group.primary == *agent && self.has_primary(&group.name)
     }

@@ -28,16 +28,16 @@ use crate::ids::{AlertId, Revision, Stamp, TenantId};
 pub struct Alert {
     pub id: AlertId,
     pub kind: Kind,
-    /// The agent or the group that it is about.
+    /// What the alert is about, such as an agent or a group.
     pub subject: String,
     pub detail: String,
-    /// How many occurrences it covers, such as affected tenants.
+    /// How many occurrences of the problem the alert covers, for example one for each affected tenant.
     pub count: u32,
     pub raised: Stamp,
-    /// When it was resolved.
+    /// When the alert was resolved.
     pub resolved: Option<Stamp>,
     pub acknowledged: Option<AlertAcknowledgement>,
-    /// How often it was raised.
+    /// How many times the alert has been raised.
     pub times: u32,
     /// The last revision at which the alert was raised, was resolved or became worse. Each such change is sent to the
     /// webhook.
@@ -51,23 +51,24 @@ pub struct Alert {
     pub tenant: Option<TenantId>,
 }
 
-/// The most alerts that may be open at once. The leader reports the most severe first.
+/// The maximum number of open alerts. If there are more problems than fit, the leader raises the most severe alerts
+/// first.
 pub const OPEN_MAX: usize = 2_000;
 /// The maximum number of resolved alerts that stay in State. The audit log keeps all resolved alerts.
 pub const RESOLVED_MAX: usize = 500;
-/// The most tenants that one alert lists.
+/// The maximum number of tenants that one alert lists.
 pub const TENANTS_MAX: usize = 50;
 /// The longest detail, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 240;
 
 impl Alert {
-    /// Whether it has not been resolved.
+    /// Whether the alert is still unresolved.
     pub fn is_open(&self) -> bool {
         self.resolved.is_none()
     }
 }
 
-/// The id of the alert of this kind about this subject. It is the same each time the alert is raised.
+/// Derives an alert's id from its kind and subject, so the id is the same each time the alert is raised.
 pub fn id(kind: Kind, subject: &str) -> AlertId {
     let hash = digest::of_bytes(&[kind.name().as_bytes(), b"\0", subject.as_bytes()]);
     let mut first = [0; 8];

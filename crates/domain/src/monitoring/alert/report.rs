@@ -14,7 +14,7 @@ use crate::machine::state::{Change, State};
 pub struct RaisedAlert {
     pub kind: Kind,
     pub subject: String,
-    /// How many occurrences it covers, such as affected tenants.
+    /// How many occurrences of the problem the alert covers, for example one for each affected tenant.
     pub count: u32,
     pub detail: String,
     /// If there are several occurrences, this lists the tenant of each, with the most severe occurrence first. The
@@ -22,15 +22,15 @@ pub struct RaisedAlert {
     /// [`TENANTS_MAX`] occurrences. The list is empty before cluster version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
-    /// The tenant of the occurrence that `detail` describes. It is `None` if that occurrence concerns no tenant, and
-    /// before cluster version 12.
+    /// The tenant of the occurrence that `detail` describes, or `None` if that occurrence concerns no tenant. Before
+    /// cluster version 12, this field is always `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<TenantId>,
 }
 
 /// One of the problems that an alert covers.
 pub(crate) struct Occurrence {
-    /// `None` if it concerns no single tenant.
+    /// `None` if the problem is not specific to one tenant.
     pub tenant: Option<TenantId>,
     pub detail: String,
 }
@@ -87,7 +87,8 @@ pub fn report(state: &mut State, at: Stamp, order: ReportAlerts) -> Result<Chang
     for (field, got) in [("raised", open + order.raised.len()), ("resolved", order.resolved.len())] {
         if got > 2 * OPEN_MAX {
             let max = 2 * OPEN_MAX;
-            // `got` is the number of alerts that the report would resolve, or the most that could be open after it.
+            // For `raised`, `got` is the number of open alerts plus the number of alerts that the report raises. For
+            // `resolved`, it is the number of alerts that the report resolves.
             return Err(Refusal::field(field, format!("makes {got}; at most {max} are allowed")));
         }
     }
@@ -188,8 +189,8 @@ pub(crate) fn clip(text: &str) -> &str {
     &text[..end]
 }
 
-/// The alerts whose last state change the webhook has not received, in the order of those changes. Before the first
-/// delivery, only open alerts count.
+/// The alerts whose last state change has not been delivered to the webhook, in the order of those changes. If nothing
+/// has ever been delivered, only open alerts are returned.
 pub fn undelivered(state: &State) -> Vec<&Alert> {
     let is_pending = |alert: &&Alert| match state.alerts_told {
         Some(delivered_through) => alert.turned > delivered_through,

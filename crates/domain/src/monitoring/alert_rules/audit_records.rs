@@ -11,8 +11,8 @@ use crate::monitoring::alert::Kind;
 
 /// An alert is raised if audit records have waited this long to be stored.
 const STALLED_MS: u64 = 30_000;
-/// How long the alert stays open after a break in a member's chain of audit records. An agent keeps reporting a
-/// problem that it found itself for equally long.
+/// How long the alert stays open after a break in a member's chain of audit records. Agents use the same duration:
+/// when an agent detects a problem, it keeps reporting the problem for this long.
 const BREAK_MS: u64 = 3_600_000;
 
 /// Adds the alerts about auditing to an evaluation. If a member has no recent report, its alerts stay as they are.
@@ -61,7 +61,7 @@ pub fn evaluate(
         if let Some(detail) = &report.emergency_access {
             evaluation.say(Kind::EmergencyAccess, name, detail.clone());
         }
-        // Without any store, `BackupStoreMissing` is raised instead.
+        // If no backup store exists, skip this alert. `BackupStoreMissing` is raised instead.
         match report.stalled_since.filter(|_| !state.backup_stores.is_empty()) {
             Some(since) if now.millis_since(since) >= STALLED_MS => {
                 let why = Some(report.error.as_str()).filter(|why| !why.is_empty());

@@ -36,7 +36,8 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
     }
 }
 
-/// `database` is a tenant's id, or the name that stands for the rest of the server.
+/// Describes a problem in one database. `database` is a tenant's id, or `server` for data outside the tenants'
+/// databases.
 fn in_database(database: &str, what: &str) -> Occurrence {
     Occurrence { tenant: TenantId::parse(database).ok(), detail: format!("{database}: {what}") }
 }

@@ -29,7 +29,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> BTreeMap<(Kind, &Name), Vec
             first.map(String::as_str).or(schema.half_applied.as_ref().map(|_| "a file is half-applied"));
         if let Some((why, tenant)) = why.and_then(|why| Some((why, state.tenants.get(id)?))) {
             let causes = alerts.entry((Kind::SchemaDrift, &tenant.schema.channel)).or_default();
-            // A half-applied file is worse than drift, so it comes first.
+            // A half-applied migration file is worse than drift, so list it first.
             let position = if schema.half_applied.is_some() { 0 } else { causes.len() };
             causes.insert(position, Occurrence::of(id, format!("{id}: {why}")));
         }

@@ -30,8 +30,9 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::values::Name;
 
-/// How long an agent must be silent before an alert is raised. The time counts from when the current leader first saw
-/// the silence, because there may be no last heartbeat to count from: the leader or the agent may be new.
+/// How long an agent's heartbeats must be missing before an alert is raised. The time counts from when the current
+/// leader first noticed that they were missing. It cannot count from the last heartbeat, because there may be none if
+/// the leader or the agent is new.
 const SILENT_MS: u64 = 60_000;
 /// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
@@ -39,35 +40,38 @@ const DOWN_MS: u64 = 15_000;
 const PROVIDER_FAILOVER_MS: u64 = 60_000;
 /// How long a newly started agent has to finish its first round of isolation checks.
 const FIRST_ROUND_MS: u64 = 120_000;
-/// The grace period for a region without a store. A setup script adds the store just after the first host has joined.
+/// The grace period for a region without a backup store. A setup script adds the store just after the first host has
+/// joined, and that short gap should not raise an alert.
 const FIRST_STORE_MS: u64 = 15_000;
 /// Transaction id ages are rounded down to a multiple of this number. The exact age changes constantly, and each new
 /// detail is written to the Raft log.
 const XID_STEP: u64 = 50_000_000;
 /// An alert is raised once a tenant has been in the "not ready" state for this long.
 const NOT_READY_MS: u64 = 60_000;
-/// The grace period for a pending restart. An automatic restart after an update normally takes less.
+/// The grace period for a pending restart. An automatic restart after an update normally finishes within this time.
 const RESTART_MS: u64 = 30_000;
 const KEY_CHANGE_MS: u64 = 3_600_000;
-/// The grace period for a failing key provider.
-/// A node checks a failing provider again every ten seconds, and an election in Vault takes less than this period.
+/// The grace period for a failing key provider. It is long enough for Vault to elect a new leader, and for a node to
+/// check the provider again. A node checks a failing provider every ten seconds.
 const KEY_PROVIDER_MS: u64 = 30_000;
 /// The grace period for an overdue audit checkpoint. An idle fleet writes no checkpoints, so the first change after a
 /// long idle period makes a checkpoint overdue at once. The leader normally signs that checkpoint within seconds.
 const CHECKPOINT_MS: u64 = 60_000;
 /// The grace period for a stream, which pauses briefly for a switchover or while its sink restarts.
 const STREAM_MS: u64 = 60_000;
-/// The grace period for a move, which may fall behind during a burst of writes, or fail to switch during a long query.
+/// The grace period for a stalled move. A move may fall behind during a burst of writes, and a long query may delay
+/// its switch to the target group.
 const MOVE_MS: u64 = 15 * 60_000;
 /// The grace period for connection limits. A pool may use all its connections during a burst.
 const CROWDED_MS: u64 = 60_000;
 /// How long a test alert stays open.
 const TEST_MS: u64 = 30_000;
-/// How long a problem must be gone before its alert resolves, so that a flapping problem is one alert.
+/// How long a problem must be gone before its alert resolves. The delay keeps a flapping problem from raising its
+/// alert again and again.
 const OVER_MS: u64 = 30_000;
 /// The minimum time between updates of an open alert's detail.
 const RETOLD_MS: u64 = 60_000;
-/// The most alerts in one report. The rest go into the next report.
+/// The maximum number of alerts in one report. The rest go into the next report.
 const REPORT_MAX: usize = 200;
 
 /// The inputs to the alert rules that the leader keeps in memory, outside State.
@@ -83,8 +87,8 @@ pub struct AlertInputs<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlertEvaluation {
     pub wrong: BTreeMap<AlertId, RaisedAlert>,
-    /// The alerts that stay as they are. Either their condition cannot be determined, or a more severe alert already
-    /// explains it.
+    /// The alerts that must be neither raised nor resolved. An alert is listed here if its condition cannot be
+    /// determined, or if a more severe alert already explains the problem.
     pub unknown: BTreeSet<AlertId>,
 }
 
@@ -264,7 +268,7 @@ fn instances<'a>(
     explained
 }
 
-/// Evaluates a spare agent of an external group. If neither the spare nor the agent in charge can use the server, only
+/// Evaluates a spare agent of an external group. If neither the spare nor the active agent can use the server, only
 /// the group gets an alert.
 fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;

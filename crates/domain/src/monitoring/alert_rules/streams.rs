@@ -21,7 +21,8 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
         let mut add = |kind: Kind, what: &str| {
             let detail = format!("{} of {} is {what}", view.stream.id, view.tenant.id);
             let all = details.entry((kind, group)).or_default();
-            // A stream that only waits is the least severe.
+            // Record whether the stream is merely blocked, for example by an open transaction. Such streams are the
+            // least severe, so they are sorted last.
             all.push((status.is_waiting(), Occurrence::of(&view.tenant.id, detail)));
         };
         if view.is_down(&status) {

@@ -1,7 +1,7 @@
 //! The alerts about disks, quotas, connections and long transactions.
 //!
-//! An alert's detail has no exact figures. They change constantly, and each change of a detail is written to the Raft
-//! log.
+//! An alert's detail has no exact figures, because such figures change constantly and each new detail is written to
+//! the Raft log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
 }
 
 fn disks(evaluation: &mut AlertEvaluation, subject: &str, disks: &[&Disk]) {
-    // Among equally full disks, the first is named.
+    // If several disks have the worst level, the alert names the first of them.
     let levels = disks.iter().rev().filter_map(|disk| Some((disk.level()?, *disk)));
     let Some((level, disk)) = levels.max_by_key(|(level, _)| *level) else {
         return unknown(evaluation, [Kind::DiskSpaceLow, Kind::DiskAlmostFull], subject);

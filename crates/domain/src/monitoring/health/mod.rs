@@ -44,7 +44,7 @@ pub struct Condition {
 pub struct DatabaseMeasurements {
     /// When the database was measured.
     pub at: Stamp,
-    /// When the last login probe ran. `None`: not yet.
+    /// When the last login probe ran. `None` if no probe has run yet.
     pub tried: Option<Stamp>,
     /// When the last isolation check of this database ran. `None` if no check has run yet, or if its result was not
     /// reported.
@@ -64,7 +64,7 @@ pub struct DatabaseMeasurements {
     /// Statements that have been running for over five seconds.
     pub slow_statements: u32,
     pub oldest_transaction_s: u64,
-    /// The cache hit ratio, per thousand blocks. `None`: no block has been read yet.
+    /// The cache hit ratio, per thousand blocks. `None` if no block has been read yet.
     pub hits_permille: Option<u32>,
     pub deadlocks: u64,
     /// The age of the oldest unfrozen transaction id. PostgreSQL refuses writes at about two billion.

@@ -22,7 +22,8 @@ pub struct Growth {
     pub is_blocked: bool,
 }
 
-/// What blocks a tenant's writes: a server that is down, commits that wait for standbys, or an offline move.
+/// Finds the problem that blocks a tenant's writes, if any. The server may be down, commits may be waiting for
+/// standbys, or an offline move may be running.
 pub(crate) fn obstacle(state: &State, tenant: &Tenant) -> Option<(Grade, String)> {
     let group = state.groups.get(&tenant.placement.group)?;
     let is_down = |name: &Name| {

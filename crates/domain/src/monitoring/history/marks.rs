@@ -133,7 +133,7 @@ fn event_of(operation: &Operation) -> Option<Event<'_>> {
 }
 
 /// A tenant's events, newest first. State keeps only the latest operations, so older events are inferred from the
-/// tenant's restore points and kept databases.
+/// tenant's restore points, and from the old databases that moves and restores have kept.
 fn timeline<'a>(
     state: &'a State,
     tenant: &'a Tenant,

@@ -183,7 +183,8 @@ impl Metric {
         series
     }
 
-    /// The highest value, and the start of the last interval that had it.
+    /// The highest value, and the start of the interval in which it occurred. If several intervals have that value,
+    /// the last interval is chosen.
     pub fn peak(self, points: &[Point]) -> Option<(f32, Stamp)> {
         let peaks = points
             .iter()

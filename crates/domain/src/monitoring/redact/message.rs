@@ -55,8 +55,8 @@ impl Allowlist {
         shown
     }
 
-    /// Redacts a message that SQL code raised. `source` is that code. The start of the message is shown only as far as
-    /// it matches the start of a string literal in `source`.
+    /// Redacts a message that was raised by the SQL code in `source`. Only a prefix of the message is shown: the part
+    /// that also begins a string literal in `source`.
     pub fn raised(text: &str, source: &str) -> String {
         let is_constant = |text: &str| source.contains(&format!("'{}", text.replace('\'', "''")));
         let word_ends = text.match_indices(' ').map(|(at, _)| at + 1).take(64);

@@ -55,7 +55,7 @@ impl Allowlist {
     /// Adds a constraint or index name that PostgreSQL generated from known names, such as `ward_name_key`.
     pub fn add_generated(&mut self, name: &str) {
         let parts: Vec<&str> = name.trim_end_matches(|c: char| c.is_ascii_digit()).split('_').collect();
-        // The lengths, in parts, of the prefixes that consist only of known names.
+        // `ends` lists each `n` for which `parts[..n]` consists only of known names and generated endings.
         let mut ends = vec![0];
         for end in 1..=parts.len() {
             let is_known = |start: &usize| {

@@ -3,8 +3,8 @@
 //! ```text
 //! State ─► Rest, Tenants*, Claims*, Heads*, Answers*, Chunk*, Backups* ─► StateAssembler ─► the same State
 //! ```
-//! The large maps are written as rows, without field names. Everything else is in `Rest`, with field names. A row is a
-//! stored format: golden files pin it, and a new column needs a new cluster version.
+//! The large maps are written as rows, without field names. Everything else is in `Rest`, with field names. The layout
+//! of a row is part of the storage format, and golden files test it. Adding a column requires a new cluster version.
 
 mod row;
 
@@ -25,8 +25,8 @@ use crate::values::Claim;
 use row::HeadRow;
 pub(crate) use row::TenantRow;
 
-/// The maximum number of rows in a piece. Such a piece is small enough to stay in the CPU cache between decryption and
-/// parsing.
+/// The maximum number of rows in a piece. This limit keeps a piece small enough to stay in the CPU cache while it is
+/// decrypted and then parsed.
 const ROWS_MAX: usize = 64;
 
 /// A part of a State. Its content is private to this module.

@@ -3,8 +3,8 @@
 //! The conversions to and from a row name every field of the struct. A new field therefore causes a compile error
 //! until it has a column.
 //!
-//! Audit records contain the hash of a tenant's row. If a column is added, a cluster at an earlier cluster version must
-//! keep hashing the row without it.
+//! Audit records contain the hash of a tenant's row. So if you add a column, leave it out of the hash until the
+//! cluster has reached the cluster version that adds the column.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -167,7 +167,7 @@ impl<'a> SealedRow<'a> {
     }
 }
 
-/// Shard, sequence, chain.
+/// The shard's name, and the sequence number and chain hash of its last audit record.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HeadRow<'a>(&'a str, u64, #[serde(with = "serde_bytes")] Hash);
 

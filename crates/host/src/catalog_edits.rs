@@ -10,8 +10,8 @@ use reeve_database::backup::restore::computed::CatalogEdits;
 pub const FOR_RESTORE: CatalogEdits =
     CatalogEdits { make_ordinary: MAKE_ORDINARY, make_generated: MAKE_GENERATED, set_query };
 
-/// Restores the built-in `nextval` and `setval`, which release 0.2 replaced when it froze a database for a move. In
-/// any other database, the statement has no effect.
+/// Restores the built-in `nextval` and `setval`. Release 0.2 replaced these functions when it froze a database for a
+/// move. The statement has no effect in a database that still has the built-in functions.
 pub const RESTORE_SEQUENCE_FUNCTIONS: &str = "UPDATE pg_proc \
     SET prolang = (SELECT oid FROM pg_language WHERE lanname = 'internal'), \
         prosrc = (ARRAY['nextval_oid', 'setval_oid', 'setval3_oid'])[pronargs] \

@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 use crate::disk;
 use crate::hba::rules::HbaRules;
 
-/// Lists the service roles of tenants that can log in. Each row has the tenant, the role, and the checksum of the
-/// role's verifier. The checksum is empty if the agent's account cannot read verifiers.
+/// Lists each tenant service role that can log in. Each row has the tenant, the role, and the checksum of the role's
+/// verifier. The checksum is empty if the agent's account cannot read verifiers.
 const CAN_LOG_IN: &str = "SELECT left(rolname, 14), rolname::text, \
         CASE rolpassword WHEN '********' THEN '' ELSE encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') END \
     FROM {roles} WHERE rolcanlogin AND rolname ~ '^t_[0-9a-f]{12}_(a|b)$' AND oid IN {our_roles} \
@@ -56,8 +56,9 @@ impl DesiredLogins {
         disk::lock(&self.wanted).clone()
     }
 
-    /// Adopts the existing logins of tenants that have HBA rules, if `logins.json` is missing. The file is missing if
-    /// it was lost, or if an earlier release wrote the agent's folder.
+    /// If `logins.json` is missing, builds the list from the logins in the catalog, for the tenants that have HBA
+    /// rules. The file may have been lost, or the agent's folder may come from an earlier release that did not write
+    /// the file.
     pub(crate) async fn adopt(&self, server: &Server, hba: &HbaRules) -> Result<(), Error> {
         if self.path.exists() {
             return Ok(());

@@ -101,7 +101,8 @@ fn of_device(device: &Path, depth: u8) -> Folder {
     let Ok(below) = devices_below(device) else {
         return not_checked(format!("sysfs does not show what is below {name}"));
     };
-    // A loop device or a network disk may be backed by anything.
+    // sysfs does not show the storage behind a loop device or a network disk, so that storage may or may not be
+    // encrypted.
     let is_virtual = device.parent().is_some_and(|parent| parent.ends_with("virtual/block"));
     let is_opaque = is_virtual && !name.starts_with("nvme") || name.starts_with("rbd");
     match below.is_empty() {
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition.
-    /// The tree shows the first device as the device that holds the folder `sysfs` itself.
+    /// In this fake tree, the first device appears to hold the folder `sysfs` itself.
     fn write_tree(sysfs: &Path, devices: &str) {
         let path = |name: &str| match ["sd", "nvme"].iter().any(|disk| name.starts_with(disk)) {
             true => sysfs.join("devices/pci0/block").join(name),

@@ -17,7 +17,7 @@ pub enum Failpoint {
     Midway,
     /// A move's copy has caught up, and the tenant's clients are not paused yet.
     BeforeHold,
-    /// A move's source is closed, and its last changes are not applied to the copy yet.
+    /// A move has closed the source database to clients, and has not applied the last changes to the copy yet.
     Closed,
     /// A move's copy is complete, but the move's step has not returned yet.
     BeforeReport,

@@ -1,7 +1,8 @@
 //! Runs one PostgreSQL instance on this machine: its process, files, replication, WAL archive and log.
 //!
 //! A [`Host`] holds the components that manage the instance, and a `reeve_database::Server` for running SQL. The
-//! modules `replication`, `pitr`, `admission` and `reconfigure`, and the checks, are built on `Host`.
+//! modules `replication`, `pitr`, `admission` and `reconfigure` are built on `Host`, as are the checks in `integrity`
+//! and `isolation`.
 
 pub mod admission;
 pub mod audit_log;

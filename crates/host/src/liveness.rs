@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A server that is briefly busy or has no free connection does not count as down. Reporting it as down would page an
-//! operator, and no new tenant would be placed on it.
+//! operator, and no new tenant would be placed on that server.
 
 use reeve_database::Error;
 

@@ -1,16 +1,16 @@
 //! Terminates tenant sessions that lock a system catalog.
 //!
-//! Some statements lock their table before they check privileges, such as `CREATE RULE … ON pg_authid`. Such a
+//! Some statements, such as `CREATE RULE … ON pg_authid`, lock their table before they check privileges. Such a
 //! statement may have to wait for a reader of the table, or for a client that does not read the error message.
-//! Meanwhile, all other sessions that need the table queue behind the statement. So any tenant can block all logins to
-//! the instance, including the agent's.
+//! Meanwhile, every other session that needs the table has to wait too. Every login reads `pg_authid`, so any tenant
+//! can block all logins to the instance, including the agent's.
 //!
 //! ```text
 //! a process title shows a lock wait ─┬► a reserved session finds who holds catalog locks ────┬─► terminate
 //!                                    └► no answer, and logins blocked ─► guess from titles ──┘
 //! ```
-//! If the same role runs the same command again, the watchdog terminates the session as soon as the command appears in
-//! its process title.
+//! The watchdog remembers the role and the command that locked a catalog. If that role runs that command again, the
+//! watchdog terminates the session as soon as the command appears in the session's process title.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -28,14 +28,14 @@ use crate::tasks::Tasks;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The poll interval after an offender was seen. It is short, because the offender can reconnect at once.
 const OFFENDER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The `LOCKERS` query runs at this interval even while no session waits for a lock. That way the reserved session has
-/// already cached the catalogs that it needs when a tenant locks them.
+/// The `LOCKERS` query runs at this interval even while no session waits for a lock. This keeps the catalog entries
+/// that the query needs in the reserved session's cache, so the query still works when a tenant locks those catalogs.
 const QUERY_EVERY: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
-/// Sessions that hold or await a catalog lock that blocks writers. No statement that a tenant is allowed to run takes
-/// such a lock.
+/// Lists the sessions that hold or await a catalog lock that blocks writers. The statements that a tenant is allowed
+/// to run never take such a lock.
 const LOCKERS: &str = "SELECT pid FROM pg_lock_status() WHERE locktype = 'relation' AND relation < 16384 \
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND pid IS NOT NULL";
 /// Commands with which an operator may lock catalogs. While a superuser runs such a command, the watchdog does not
@@ -165,9 +165,9 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
 
 /// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why.
 ///
-/// Sessions with an unusual command rank highest. If that leaves a tie, sessions that wait for a lock rank higher. The
-/// result holds the top-ranked sessions whose title has not changed since the last poll. If terminating them does not
-/// help, a later poll picks the next rank.
+/// Sessions with an unusual command rank highest. In a tie, sessions that wait for a lock rank higher. The result
+/// holds the top-ranked sessions whose title has not changed since the last poll. If logins are still blocked after
+/// those sessions are terminated, a later poll picks the sessions of the next rank.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());

@@ -1,5 +1,5 @@
-//! Searches PostgreSQL's log for errors from Reeve's own work on a tenant. The errors keep the data values that are
-//! redacted from an operation's error message.
+//! Searches PostgreSQL's log for errors from Reeve's own work on a tenant. An operation's error message has its data
+//! values redacted, but the errors that this search returns still include them.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -69,7 +69,7 @@ fn read(path: &Path, tenant: &TenantId) -> io::Result<(Option<i64>, Vec<Database
         };
         if let Some(line) = is_wanted.then(parse).flatten() {
             first_ms.get_or_insert(line.time_ms);
-            // A client that has not logged in may claim any name.
+            // The condition below skips clients that are still logging in, because they may claim any name.
             let owner = tenant_of(&line.user).or_else(|| tenant_of(&line.dbname));
             if is_failure(&line)
                 && !line.is_logging_in()

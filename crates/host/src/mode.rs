@@ -1,4 +1,4 @@
-//! Whether an instance serves tenants, and whether the agent may change it.
+//! The instance's mode, which decides whether it serves tenants and whether the agent may change its databases.
 
 /// What an instance is used for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

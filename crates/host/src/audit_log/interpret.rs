@@ -66,8 +66,8 @@ struct Session {
     /// for.
     is_pooled: bool,
     operation: String,
-    /// Hashes of the statements that PostgreSQL logged last, without their literals. They are used to skip pgaudit's
-    /// entries for the same statements.
+    /// Hashes of the statements that PostgreSQL logged last, computed without the literals. The interpreter uses the
+    /// hashes to skip pgaudit's entries for the same statements.
     #[serde(default)]
     logged: HashSet<u64>,
     /// Hashes of the full texts that were logged. They are not saved, because a text may hold a password.
@@ -88,7 +88,8 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Counts equal records instead of repeating them, since any client can cause thousands.
+    /// Adds the record, or counts it if an equal record was already added. Any client can cause thousands of equal
+    /// records.
     pub(super) fn push_counted(&mut self, record: Record) {
         let who =
             (&record.role, &record.database, &record.client, &record.application_user, &record.operation_id);
@@ -286,8 +287,8 @@ impl Interpreter {
         if let Some(operation) = self.operations.get(&line.user) {
             session.operation.clone_from(operation);
         }
-        // Accept a person's name only from a superuser on the local socket, who could edit the log anyway.
-        // Any other client could give a false name.
+        // A client can give a false name. So accept a person's name only from a superuser on the local socket, who
+        // could edit the log anyway.
         if line.user == marks::SUPERUSER && !session.is_own && !session.os_user.is_empty() {
             session.emergency_user = emergency_psql::user_in(application_name).map(|user| printable(&user));
         }
@@ -324,8 +325,9 @@ impl Interpreter {
     }
 
     fn record_by_tag(&self, line: &Line, session: &mut Session, found: &mut Found) {
-        // PostgreSQL's line is ambiguous because it includes the prepared statement's name. pgaudit logs the
-        // statement without that name. Clear the hashes, so that pgaudit's entry is not skipped as a duplicate.
+        // In PostgreSQL's line, the statement's text cannot be separated from the name of the prepared statement.
+        // pgaudit logs the text without that name. Clear the hashes, so that pgaudit's entry is not skipped as a
+        // duplicate.
         session.logged.clear();
         session.logged_texts.clear();
         let words: Vec<String> = line.ps.split(' ').map(str::to_ascii_lowercase).collect();
@@ -464,7 +466,8 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
     }
     let is_tenants = tenant_of(&base.role).is_some();
     let mut words = statements.iter().flat_map(|one| &one.words);
-    // An agent's script concerns at most one tenant. A DO block does not name the tenant, so search the whole script.
+    // Each of the agent's scripts concerns at most one tenant. A DO block does not name that tenant, so look for the
+    // tenant in all statements of the script.
     let scripts_tenant = words.find_map(|word| tenant_of(word)).filter(|_| session.is_own);
     for statement in statements {
         let Command { kind, action } = &statement.command;
@@ -491,13 +494,16 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
         let scopes = scopes(base, session, statement, &tenants);
         found.changed.extend(scopes.into_iter().map(|scope| (scope, at_ms)));
 
-        // Skip tenants' roles, because PostgreSQL does not let them change these settings.
+        // Detect changes to the audit settings. Skip tenants' roles, because PostgreSQL does not let them change
+        // these settings.
         let setting = changed_setting(statement, text).filter(|_| !is_tenants && !session.is_own);
         let tampering = setting.map(|name| {
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
-        // A migration is exempt, because the same transaction restores the audit role's grants on the audited tables.
+        // A statement that names the audit role may change which tables are audited. Do not report such a statement
+        // in a migration, because the migration's transaction also restores the audit role's grants on the audited
+        // tables.
         let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
         let tampering = tampering.or_else(|| {
             let detail = format!("a statement of {} may change which tables are audited", base.role);
@@ -573,7 +579,8 @@ fn is_fully_logged(role: &str) -> bool {
     tenant_of(role).is_none() || Ident::parse_login(role).is_some()
 }
 
-/// A hash that is equal for PostgreSQL's and pgaudit's copies of a statement, however their names were redacted.
+/// A hash that is the same whether PostgreSQL or pgaudit logged the statement. It does not depend on which names in
+/// the statement were redacted.
 fn identity(statement: &Statement) -> u64 {
     hash(statement.words.split(|word| word.contains("password")).next())
 }

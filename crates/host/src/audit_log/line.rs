@@ -42,7 +42,7 @@ pub(crate) struct Line {
     func_name: String,
     file_name: String,
     backend_type: String,
-    /// If only the fields before the message could be read, the reason why the rest was lost.
+    /// Why the rest of the line was lost. This is set if only the fields before the message could be read.
     #[serde(skip)]
     pub lost: Option<String>,
 }
@@ -50,14 +50,14 @@ pub(crate) struct Line {
 pub(super) enum Event<'a> {
     /// The client has authenticated. With peer authentication, this holds its OS user.
     Authenticated(Option<&'a str>),
-    /// The login is complete. This holds the `application_name` and the rest of the message after it.
+    /// The login is complete. This holds the text of the log message from the `application_name` to the end.
     Authorized(&'a str),
     Statement(&'a str),
     /// A prepared statement whose text cannot be separated from the name that the client gave it.
     Ambiguous,
     FunctionCall,
     Pgaudit(PgauditEntry),
-    /// CASCADE drops these objects, as PostgreSQL describes them.
+    /// PostgreSQL's descriptions of the objects that a CASCADE drops.
     Cascade(Vec<&'a str>),
     Refused,
     /// A statement failed before it ran, and so was not logged.
@@ -90,7 +90,8 @@ impl Line {
         Some(line)
     }
 
-    /// Parses the start of a damaged or overlong line: the fields before the message, which identify the session.
+    /// Parses only the fields before the message, for a line that is damaged or too long. Those fields identify the
+    /// session.
     pub(crate) fn parse_start(bytes: &[u8], why: String) -> Option<Line> {
         let end = memchr::memmem::find(bytes, b",\"message\":")?;
         let mut line = Line::parse(&[&bytes[..end], b"}".as_slice()].concat())?;

@@ -93,7 +93,7 @@ pub(crate) enum Scope {
     Shared,
 }
 
-/// The owner and the expiry of each personal login, by its role.
+/// The owner and the expiry of each personal login, by role name.
 pub type Owners = BTreeMap<String, (String, Stamp)>;
 
 /// The state that the audit log tasks of one instance share.
@@ -109,19 +109,20 @@ pub struct Auditing {
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Records that did not come from the log and are waiting to be spooled.
+    /// Audit records that did not come from PostgreSQL's log and are waiting to be spooled.
     pub(crate) reported: Vec<Record>,
     /// The latest detail and time of each kind of problem.
     pub(crate) problems: BTreeMap<String, (String, i64)>,
-    /// Owners of personal logins that the collector has not saved yet. `None` until the registry has listed them.
+    /// Owners of personal logins, kept here until the collector has saved them. `None` until the registry has listed
+    /// the owners.
     pub(crate) owners: Option<Owners>,
-    /// The requesters of operations that the collector has not saved yet, by operation id.
+    /// The requester of each operation, by operation id. An entry is kept here until the collector has saved it.
     pub(crate) requesters: Owners,
     /// For each scope, the time of the last logged statement that may have changed it.
     pub(crate) changed: HashMap<Scope, i64>,
     /// The time of the last line that was read.
     pub(crate) read_until_ms: i64,
-    /// The start of the last round that read the log to its end.
+    /// The start time of the collector's last round that reached the end of the log.
     pub(crate) caught_up: Option<Instant>,
 }
 
@@ -158,8 +159,8 @@ impl Auditing {
     fn note(&self, record: &Record) {
         if record.action == EMERGENCY_ACCESS && record.kind == "login" {
             warn!(person = record.person, database = record.database, "a person opened psql as superuser");
-            // The reason that the person gave may name a tenant, so it appears only in the record and not in this
-            // report.
+            // Leave the person's reason out of this report, because the reason may name a tenant. It appears only in
+            // the audit record.
             self.renew(EMERGENCY_ACCESS, &format!("the latest use was by {}", record.person));
         }
         if matches!(record.kind.as_str(), "tampering" | "gap") {
@@ -186,7 +187,7 @@ impl Auditing {
     }
 }
 
-/// Derives from the name of a role or a database which tenant it belongs to.
+/// Returns the tenant that a role or a database belongs to, judging by its name.
 pub(crate) fn tenant_of(name: &str) -> Option<TenantId> {
     let (id, suffix) = name.split_at_checked(14)?;
     let is_whole = suffix.is_empty() || suffix.starts_with('_');

@@ -16,11 +16,12 @@ use tracing::debug;
 use super::line::{Event, Line};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum interval between the catalog reads that applications' statements cause. An unknown name causes a read,
-/// and the aliases in a query are never in the catalog. Without this limit, every statement would cause a read.
+/// How long the agent waits before it reads a catalog again for an application's statement. The agent reads the
+/// catalog when a statement has an unknown name, and a query's aliases are never in the catalog. Without this limit,
+/// every statement would cause a read.
 const READ_EVERY: Duration = Duration::from_secs(60);
-/// If DDL succeeds, its words name real objects, but only up to the first of these keywords. `DROP TABLE IF EXISTS x`,
-/// for example, succeeds even if there is no `x`.
+/// If a DDL statement succeeds, the names in it belong to real objects. That is not true of names after one of these
+/// keywords. For example, `DROP TABLE IF EXISTS x` succeeds even if there is no `x`.
 const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
 
 /// Learns the names from DDL that succeeded, because the catalog may not have those names when the agent reads it.
@@ -102,8 +103,8 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
 pub(super) struct Redactor<'a> {
     names: &'a Names,
     read_catalog: &'a dyn Fn(&str) -> Vec<String>,
-    /// The databases whose catalog was read in this round. All of the round's lines were written before that read, so
-    /// a second read would not help.
+    /// The databases whose catalog was read in this round. PostgreSQL wrote all of the round's log lines before the
+    /// catalog was read, so reading the catalog again would not help.
     fresh: HashSet<String>,
 }
 
@@ -112,8 +113,8 @@ impl<'a> Redactor<'a> {
         Redactor { names, read_catalog, fresh: HashSet::new() }
     }
 
-    /// Splits one of the agent's scripts, a migration file or a dump into statements. The identifiers in such texts
-    /// are not tenant data, so they are not redacted.
+    /// Splits a trusted text into statements. A trusted text is a script of the agent, a migration file or a dump. Its
+    /// identifiers are not tenant data, so they are not redacted.
     pub(super) fn trusted_statements(&self, text: &str) -> Vec<Statement> {
         let statements = sql::statements(text, true, &|_| true);
         let changes = statements.iter().filter(|one| one.command.kind != Kind::Statement);
@@ -121,8 +122,8 @@ impl<'a> Redactor<'a> {
         statements
     }
 
-    /// Splits a text into statements, and redacts them. An unknown name causes the catalog to be read again. Set
-    /// `is_frequent` if unknown names are expected, to allow only one such read per `READ_EVERY`.
+    /// Splits a text into statements, and redacts them. If the text has an unknown name, this reads the catalog again.
+    /// Set `is_frequent` if unknown names are common. The catalog is then read at most once per `READ_EVERY`.
     pub(super) fn statements(
         &mut self,
         database: &str,

@@ -25,7 +25,7 @@ pub(crate) const WANTED: [(&str, &str); 18] = [
     ("lc_messages", "C"),
     // With this value, each line names the C function that wrote it. No client can forge that name.
     ("log_error_verbosity", "verbose"),
-    // PostgreSQL lists the objects that CASCADE drops in a notice.
+    // PostgreSQL uses a notice to list the objects that CASCADE drops.
     ("log_min_messages", "notice"),
     ("log_connections", "on"),
     ("log_disconnections", "on"),
@@ -56,7 +56,7 @@ pub(crate) fn has_pgaudit(libraries: &str) -> bool {
     libraries.split(',').any(|name| name.trim() == PGAUDIT)
 }
 
-/// The setting's name for use in a record. `None` if the audit log does not depend on it.
+/// The setting's name for use in a record. `None` if the audit log does not depend on the setting.
 pub(crate) fn watched(name: &str) -> Option<&'static str> {
     let names = WANTED.iter().map(|(name, _)| *name);
     let known = names.chain([PRELOADED]).find(|known| *known == name);

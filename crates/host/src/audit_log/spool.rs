@@ -14,7 +14,7 @@ use crate::disk;
 /// The disk space that even a small file takes.
 const BLOCK_BYTES: u64 = 4_096;
 
-/// The segments in a folder, one file each. Cheap to clone.
+/// A folder of audit log segments, with one file for each segment. Cheap to clone.
 #[derive(Clone)]
 pub struct Spool {
     folder: PathBuf,
@@ -69,7 +69,7 @@ impl Spool {
         sizes.values().map(|bytes| bytes.next_multiple_of(BLOCK_BYTES)).sum()
     }
 
-    /// Reads a segment, which is not signed yet. `None` if its file is missing or damaged.
+    /// Reads a segment. Spooled segments are not signed yet. Returns `None` if the file is missing or damaged.
     pub fn read(&self, sequence: u64) -> io::Result<Option<AuditSegment>> {
         let bytes = disk::read_if_there(&self.path(sequence))?;
         Ok(bytes.and_then(|bytes| AuditSegment::decode(bytes.as_slice()).ok()))

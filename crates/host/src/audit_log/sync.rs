@@ -23,7 +23,7 @@ const SYNC_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_MAX: usize = 64;
-/// A request takes no more segments once it has reached this size.
+/// The agent stops adding segments to a request once the request has reached this size.
 const REQUEST_BYTES: usize = 256 << 10;
 /// The size limit for a request's `newest_segments`. It keeps the request below the registry's default limit of 1 MiB.
 const NEWEST_BYTES: usize = 384 << 10;

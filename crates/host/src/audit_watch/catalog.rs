@@ -43,7 +43,7 @@ type Entry = (String, Vec<String>, i64);
 struct Snapshot<T> {
     state: T,
     taken: Instant,
-    /// Any change that `state` does not include is logged at or after this time.
+    /// If a change is not in `state` yet, the log line of its statement has this time or a later time.
     since_ms: i64,
 }
 
@@ -93,7 +93,8 @@ impl Comparison {
         if !self.differences.is_empty() {
             let now_ms: i64 = sqlx::query_scalar(NOW).fetch_one(&mut session).await?;
             self.until = Some((now_ms, Instant::now()));
-            // Log in, so that PostgreSQL writes a line later than `now_ms`. The collector can then read past that time.
+            // Log in, so that PostgreSQL writes a log line with a time after `now_ms`. When the collector reads that
+            // line, the log counts as read up to `now_ms`.
             host.server().control("postgres").await?;
         }
         host.server().release("postgres", session).await;
@@ -144,8 +145,9 @@ impl Comparison {
         if self.inside.get(tenant).is_none_or(|before| before.state != state) {
             host.auditing().names.add(catalog_names(&mut session).await?);
         }
-        // Skip the database if its OID changed, which means that a restore replaced it. Also skip it if a step ran on
-        // it, because without pgaudit the DDL inside a migration's DO blocks is not logged.
+        // Skip the database if its OID changed, which means that a restore replaced the database. Also skip it if a
+        // step ran on the tenant. The step may be a migration, and without pgaudit the DDL inside a migration's DO
+        // blocks is not logged.
         if let Some(before) = self.inside.get(tenant)
             && before.state.0 == state.0
             && before.state.1 != state.1
@@ -162,7 +164,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Reports the differences that the log does not explain. Returns how many must wait until more of the log is read.
+    /// Reports the differences that the log does not explain. Returns the number of differences that must wait until
+    /// more of the log is read.
     pub(super) fn report(&mut self, auditing: &Auditing) -> usize {
         let mut shared = auditing.shared.lock();
         let is_read = |(until_ms, at): (i64, Instant)| {

@@ -30,8 +30,8 @@ const NAMED_MAX: usize = 5;
 /// Reads the last line for each setting from postgresql.conf and from the file that `ALTER SYSTEM` writes.
 const IN_FILES: &str = "SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, '') FROM pg_file_settings \
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
-/// Lists the logging settings that are set on roles and databases. It skips the settings that Reeve itself makes: `$1`
-/// and `$2` on any role, and an empty `pgaudit.role` on the temporary role that loads a tenant's data.
+/// Lists the logging settings that are set on roles and databases, except those that Reeve itself sets. Reeve may set
+/// `$1` and `$2` on any role. It also sets an empty `pgaudit.role` on the temporary role that loads a tenant's data.
 const IN_CATALOG: &str = "SELECT lower(split_part(v, '=', 1)), \
         coalesce('role ' || r.rolname, 'database ' || d.datname, 'every role') \
     FROM pg_db_role_setting s LEFT JOIN pg_authid r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase, \
@@ -47,12 +47,13 @@ const HAS_AUDITED_TABLES: &str = "SELECT EXISTS (SELECT FROM pg_shdepend WHERE r
 /// Work that waits for a tenant's lock.
 pub type Work<'a> = BoxFuture<'a, Result<(), Error>>;
 
-/// Lets the catalog comparison coordinate with the step executor, so that it does not report changes made by steps.
+/// Coordinates the catalog comparison with the step executor, so that the comparison does not report changes made by
+/// steps.
 pub trait TenantLocks: Send + Sync {
     /// Tenants on which a step ran at any time after `since`.
     fn touched_since(&self, since: Instant) -> BTreeSet<TenantId>;
 
-    /// Runs `work`, which only reads, while no step runs on the tenant.
+    /// Runs the read-only `work` while no step runs on the tenant.
     fn while_no_step_runs<'a>(&'a self, tenant: &'a TenantId, work: Work<'a>) -> Work<'a>;
 }
 

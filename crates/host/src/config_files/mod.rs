@@ -24,7 +24,8 @@ use crate::tuning::logical::STREAMS_FILE;
 const SUPERUSER: &str = "ctl_agent";
 const STATISTICS: &str = "pg_stat_statements";
 
-/// The settings that `conf` writes or leaves at their defaults, as `pg_settings` shows them.
+/// Expected values of settings, in the form that `pg_settings` shows. `conf` writes some of these settings, and leaves
+/// the others at their defaults.
 const SHOWN: [(&str, &str); 21] = [
     ("ssl", "on"),
     ("ssl_min_protocol_version", "TLSv1.2"),
@@ -73,7 +74,7 @@ impl ConfigFiles {
         ConfigFiles { installation, members, tuning, auditing, hba, postmaster, server }
     }
 
-    /// Writes the configuration and the TLS files where the instance may read them.
+    /// Writes the configuration files and the TLS files, so that PostgreSQL can read them.
     pub(crate) fn configure(&self) -> Result<(), Error> {
         let (settings, owner) = (&self.installation.settings, &self.installation.owner);
         self.install_tls()?;
@@ -241,8 +242,8 @@ impl ConfigFiles {
         written
     }
 
-    /// Raises `wal_keep_size` to `megabytes`, or restores the usual value if `megabytes` is 0. Call it again after an
-    /// error.
+    /// Raises `wal_keep_size` to `megabytes`, or restores the usual value if `megabytes` is 0. If this function fails,
+    /// call it again.
     pub(crate) async fn set_kept_wal_mb(&self, megabytes: u64) -> Result<(), Error> {
         let kept = &self.members.kept_wal_mb;
         if kept.load(Ordering::SeqCst) == megabytes {
@@ -276,8 +277,8 @@ impl ConfigFiles {
         Ok(())
     }
 
-    /// Updates the settings for change streams. It does not restart PostgreSQL, so they may show as pending a restart.
-    /// Call it again after an error.
+    /// Updates the settings for change streams. This function does not restart PostgreSQL, so the settings may show as
+    /// pending a restart. If this function fails, call it again.
     pub(crate) async fn set_has_streams(&self, has_streams: bool) -> Result<(), Error> {
         if self.tuning.has_streams() == has_streams {
             return Ok(());

@@ -15,8 +15,8 @@ use tracing::warn;
 /// The suffix of a temporary file.
 const DRAFT: &str = ".draft";
 
-/// Atomically replaces a file with these bytes, readable only by its owner. A symbolic link at that path is replaced,
-/// and its target is left unchanged.
+/// Atomically replaces a file with these bytes. Only the new file's owner can read it. A symbolic link at `path` is
+/// replaced, and the link's target is left unchanged.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     // The name is random, so that concurrent writers of one file do not share a temporary file.
     let draft = path.with_file_name(format!(".{:032x}{DRAFT}", rand::random::<u128>()));
@@ -107,7 +107,8 @@ pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Returns the free bytes of a folder's disk, if they are below both 1 GiB and 5% of the disk's size.
+/// Returns the free bytes of a folder's disk if space is low. Space is low if less than 1 GiB is free and less than 5%
+/// of the disk is free.
 pub fn low_space(folder: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let free = disk.f_bavail * disk.f_frsize;

@@ -1,4 +1,4 @@
-//! Measures the file systems of PostgreSQL's data, its WAL and the folder stores.
+//! Measures the file systems that hold PostgreSQL's data, its WAL, and the backup stores that are folders.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 /// The timeout for measuring all disks. An unresponsive network file system blocks its thread indefinitely.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Measures the disks of the data directory, the WAL and the stores.
+/// Measures the disks of the data directory, the WAL and the backup stores.
 pub struct Disks {
     data_dir: PathBuf,
     /// The threshold for low space. If this is 0, the threshold is derived from the disk's size.

@@ -21,7 +21,8 @@ pub(super) struct DeadlineFile {
     file: File,
     /// The format and the boot id.
     prefix: String,
-    /// Set once a line from this boot has been read. From then on, unexpected content means that the file is damaged.
+    /// True once `read` has seen a line with the current boot id. From then on, unexpected content means that the file
+    /// is damaged.
     has_line: AtomicBool,
 }
 
@@ -45,7 +46,7 @@ impl DeadlineFile {
         self.file.write_all_at(self.line(millis).as_bytes(), 0)
     }
 
-    /// Reads the deadline. Fails if this boot's line is damaged, for example by a concurrent write.
+    /// Reads the deadline. Fails if a line written since the last reboot is damaged, for example by a concurrent write.
     pub(super) fn read(&self) -> io::Result<Option<Duration>> {
         let mut bytes = [0; BYTES_MAX];
         let length = self.file.read_at(&mut bytes, 0)?;

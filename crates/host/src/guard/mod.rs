@@ -4,8 +4,8 @@
 //! ```text
 //! agent ── arm, disarm ─► guard.deadline ◄── reads every 25 ms ── guard ── SIGQUIT, SIGKILL ─► PostgreSQL
 //! ```
-//! The agent holds a shared lock on `guard.deadline`, and the guard holds an exclusive lock on `guard.lock`. Each
-//! process can tell from the other's lock whether the other is alive, so they need no process ids.
+//! The agent holds a shared lock on `guard.deadline`, and the guard holds an exclusive lock on `guard.lock`. To find
+//! out whether the other process is alive, each process tests that process's lock. Neither needs a process id.
 
 mod deadline;
 mod processes;
@@ -161,8 +161,8 @@ impl Launcher {
     fn supervise(&self, mut child: Option<Child>, shared: &Weak<Shared>) {
         let mut pause = RESPAWN_PAUSE;
         loop {
-            // A guard that an earlier agent started is not a child of this process. To wait for its exit, wait for
-            // its lock.
+            // A guard that an earlier agent started is not a child of this process. To detect that guard's exit, wait
+            // until the guard releases its lock.
             let _ = match child.take() {
                 Some(mut child) => child.wait().map(drop),
                 None => lock(&self.lock, FlockOperation::LockExclusive)

@@ -17,7 +17,8 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use super::{KILL_BEFORE, QUIT_BEFORE, now};
 
 const POLL: Duration = Duration::from_millis(5);
-/// Only a process that waits for a stalled disk survives SIGKILL for this long.
+/// How long `kill_postgres` waits for the processes to exit. Only a process that is blocked on a stalled disk survives
+/// SIGKILL for this long.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends SIGQUIT to every process of the instance, and after 300 ms sends SIGKILL to any that remain. Returns when all

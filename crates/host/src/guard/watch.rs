@@ -95,8 +95,8 @@ fn fence(file: &DeadlineFile, postgres_dir: &Path) {
     }
 }
 
-/// Whether the agent is gone and there is nothing to guard. If so, this keeps the deadline file locked, which makes
-/// a new agent wait until the guard has exited.
+/// Whether the agent has exited and there is nothing to guard. If this returns true, it leaves the deadline file
+/// locked, so that a new agent waits until the guard has exited.
 fn is_finished(file: &DeadlineFile, postgres_dir: &Path) -> bool {
     if !try_lock(file.as_file()).unwrap_or(false) {
         return false;

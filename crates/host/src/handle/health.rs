@@ -1,4 +1,4 @@
-//! The health check that heartbeats and probes report.
+//! Checks the health of PostgreSQL. Heartbeats and probes report the result.
 
 use reeve_database::Error;
 use sqlx::Row;

@@ -1,4 +1,5 @@
-//! The handle that holds the parts of one PostgreSQL instance, and the few operations that span them.
+//! Defines `Host`, which holds the parts that manage one PostgreSQL instance. `Host` also has the few methods that
+//! need several parts.
 //!
 //! Each part uses only the parts to its left:
 //! ```text
@@ -91,12 +92,12 @@ impl Host {
         let host = Host::new(Installation::open(settings, may_be_standby).await?, tasks).await?;
         audit_log::prepare(host.settings());
         host.installation.prepare_socket_dir().await?;
-        // Do this early, before the pid in a stale lock file is mistaken for the postmaster's.
+        // Remove stale lock files early. Otherwise the pid in such a file could be mistaken for the postmaster's pid.
         leftovers::remove_stale_locks(host.settings());
         // Prune now, in case old logs have filled the disk.
         host.prune_logs();
-        // Start the watchdog before the agent logs in. In an adopted instance, catalog locks may be blocking all
-        // logins.
+        // Start the lock watchdog before the agent logs in. If the instance was already running, catalog locks may be
+        // blocking all logins.
         host.lock_watchdog.start(&host.tasks);
         Ok(host)
     }

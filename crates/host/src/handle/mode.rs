@@ -22,8 +22,8 @@ impl Host {
     /// repeat, and must be repeated after an error.
     ///
     /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Before that change, await `Admission::wait_for`
-    /// to get the current allowlists. Once the instance is the primary, it stops copying allowlists from the registry,
-    /// and only steps change them.
+    /// to get the current allowlists. This is the last chance to get them: once the instance is the primary, the agent
+    /// stops copying allowlists from the registry, and only steps change the allowlists.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
             self.desired_logins.take_from_catalog(&self.server).await?;

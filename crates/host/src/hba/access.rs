@@ -35,9 +35,11 @@ impl Blocked {
 pub(super) struct SavedAccess {
     format: u32,
     pub blocked: Blocked,
-    /// True if the agent copies the allowlists from the registry. It does so on a standby, and on a closed instance
-    /// that was last a standby. False if steps write the allowlists. In that case the registry learns of a change only
-    /// after the step has made it.
+    /// True if the agent copies the allowlists from the registry. The agent copies them on a standby, and on a former
+    /// standby that is in `Mode::Closed`.
+    ///
+    /// False if steps write the allowlists. In that case the registry learns of a change only after the step has made
+    /// the change.
     pub follows_registry: bool,
 }
 

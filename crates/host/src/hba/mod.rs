@@ -17,8 +17,8 @@ use crate::members::standbys::STANDBY;
 /// catch-all reject rules come last.
 ///
 /// `own` is the address from which the agent's probe connects. A tenant's logins may always connect from that address,
-/// but need a password and TLS like any client. Replication is allowed only from the addresses in `standbys` and by
-/// the rules in `member_lines`.
+/// but need a password and TLS like any client. A replication connection is allowed only if it comes from an address
+/// in `standbys` or matches a rule in `member_lines`.
 ///
 /// A blocked tenant's logins may connect only from `own`, and must also present a client certificate. The agent has a
 /// certificate, so its steps and checks still work, but an application on the same host is refused.
@@ -63,7 +63,7 @@ pub fn render(
     text
 }
 
-/// Whether a file that [`render`] wrote lets a tenant's services in.
+/// Whether `text`, an output of [`render`], allows the tenant's services to connect.
 pub(super) fn admits(text: &str, tenant: &TenantId) -> bool {
     let start = format!("hostssl {tenant} ");
     let mut lines = text.lines();

@@ -45,7 +45,8 @@ pub struct HbaRules {
 pub(crate) struct Writer {
     /// The allowlists in the registry's latest answer.
     listed: Option<Allowlists>,
-    /// The allowlists file is missing, though the instance may have tenants. The registry's next answer restores it.
+    /// The allowlists file is missing, though the instance may have tenants. The agent rebuilds the file from the
+    /// registry's next answer.
     are_allowlists_lost: bool,
     is_save_due: bool,
     has_save_failed: bool,
@@ -143,8 +144,9 @@ impl HbaRules {
     /// Applies the registry's admission list.
     ///
     /// The registry's allowlists replace the local allowlists only if the instance's latest role was standby. A
-    /// primary keeps its own allowlists, for two reasons. A step may have changed an allowlist since the registry sent
-    /// its list, and the list may lack tenants after the registry was restored from a backup.
+    /// primary keeps its own allowlists, for two reasons. First, a step may have changed an allowlist since the
+    /// registry sent its list. Second, the registry's list may lack tenants if the registry was restored from a
+    /// backup.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         // A blocked tenant stays blocked if the registry's answer omits it. That happens while the tenant is being
@@ -187,7 +189,8 @@ impl HbaRules {
 
     /// Changes to `Mode::Closed` before the agent writes the instance's files for the first time.
     pub(crate) fn close_before_start(&self) {
-        // Save the blocked tenants. Without that file, the next agent would read them from the closed pg_hba.conf.
+        // Save the list of blocked tenants. Without the saved list, the next agent would derive the list from
+        // pg_hba.conf, and in `Mode::Closed` that file admits no tenant.
         let access = self.access.lock().clone();
         if let Err(error) = access.write(&self.folder) {
             warn!(%error, "the HBA rules could not be saved");
@@ -195,7 +198,8 @@ impl HbaRules {
         self.mode.send_replace(Mode::Closed);
     }
 
-    /// Copies the registry's allowlists until the instance next becomes the primary, as a standby does.
+    /// Makes the agent copy the registry's allowlists, as it does on a standby. The copying stops when the instance
+    /// next becomes the primary.
     pub(crate) fn distrust_own_allowlists(&self) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         self.set_following(&mut writer, true);
@@ -218,8 +222,8 @@ impl HbaRules {
         }
     }
 
-    /// Writes pending changes. A failure to save the state is only logged:
-    /// a full disk must not stop a fence or a promotion.
+    /// Writes pending changes. A failure to save the state is only logged, because a full disk must not stop a fence
+    /// or a promotion.
     fn flush(&self, writer: &mut Writer) -> Result<(), Error> {
         if writer.is_save_due {
             let saved = self.save();
@@ -357,8 +361,8 @@ impl HbaRules {
         self.wait_until_loaded(written).await
     }
 
-    /// Waits until a new session shows that PostgreSQL has reloaded its files. A reload is asynchronous, so an earlier
-    /// probe could still test the old rules.
+    /// Waits until a new session shows that PostgreSQL has reloaded its files. A reload is asynchronous, so without
+    /// this wait a connection probe could still test the old rules.
     async fn wait_until_loaded(&self, written: i64) -> Result<(), Error> {
         let poll = async {
             loop {

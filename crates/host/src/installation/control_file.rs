@@ -20,7 +20,7 @@ const SHARED_LIMITS: [(&str, &str, u64); 5] = [
 /// The fields of `pg_control`, by their labels.
 pub(crate) struct ControlFile(BTreeMap<String, String>);
 
-/// A setting that is smaller here than on the primary whose WAL this instance replays.
+/// A setting that is smaller on this instance than on the primary whose WAL this instance replays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RaisedLimit {
     pub name: &'static str,
@@ -49,7 +49,8 @@ impl ControlFile {
         self.field("Database system identifier")
     }
 
-    /// Whether `running`, a standby's current value of the setting `name`, is too small to replay the primary's WAL.
+    /// Whether a standby needs a larger value of the setting `name` to replay the primary's WAL. `running` is the
+    /// standby's current value.
     pub(crate) fn needs_more(&self, name: &str, running: u64) -> bool {
         SHARED_LIMITS.iter().any(|(limit, label, _)| {
             let needed = self.field(&format!("{label} setting")).parse::<u64>();

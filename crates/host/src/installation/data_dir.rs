@@ -62,8 +62,8 @@ impl Installation {
         inspect(&self.settings.data_dir, true).map(drop)
     }
 
-    /// Refuses to create a new instance if the agent's state lists tenants. In that case an instance already existed,
-    /// and its data directory is missing.
+    /// Refuses to create a new instance if the agent's saved state lists tenants. Listed tenants mean that an instance
+    /// already existed, and that its data directory is missing.
     pub(crate) fn check_nothing_is_missing(&self, file_with_tenants: Option<PathBuf>) -> Result<(), Error> {
         let Some(file) = file_with_tenants else {
             return Ok(());

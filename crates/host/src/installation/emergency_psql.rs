@@ -24,7 +24,7 @@ const REASON_MAX: usize = 500;
 /// PostgreSQL cuts an `application_name` after this many bytes.
 const APPLICATION_NAME_MAX: usize = 63;
 
-/// Where the instance is, from the agent's configuration.
+/// The instance's paths, port and OS user, from the agent's configuration.
 pub struct Instance<'a> {
     pub bin_dir: Option<&'a Path>,
     pub data_dir: &'a Path,
@@ -59,8 +59,8 @@ pub fn person() -> String {
 
 /// Writes the reason to PostgreSQL's log, and prepares the person's session.
 ///
-/// Refuses a database that a move has closed or frozen. Even a read-only session is unsafe there, because
-/// PostgreSQL 15 lets it change large objects.
+/// Refuses a database that a move has closed or frozen, because the move would lose the session's writes. Even a
+/// read-only session is unsafe there, because PostgreSQL 15 lets a read-only session change large objects.
 pub async fn prepare(
     instance: &Instance<'_>,
     database: &str,
@@ -79,7 +79,7 @@ pub async fn prepare(
     let psql = || {
         let mut command = Command::new(&program);
         if let Some((uid, gid)) = owner.ids {
-            // libpq looks for its files in HOME, and PostgreSQL's OS user may not read root's home.
+            // libpq looks for its files in HOME, but PostgreSQL's OS user has no permission to read root's home.
             command.uid(uid).gid(gid).env_remove("HOME");
         }
         // A variable such as PGSERVICE or PGHOSTADDR would make psql connect to another server.

@@ -59,7 +59,7 @@ pub(crate) fn end_initdb(settings: &HostSettings) -> io::Result<()> {
     fs::File::open(&settings.state_dir)?.sync_all()
 }
 
-/// Empties the data directory if this agent's `initdb` was interrupted in it, and nothing has used it since.
+/// Empties the data directory if this agent's `initdb` was interrupted there, unless the directory has been used since.
 pub(crate) fn undo_interrupted_initdb(settings: &HostSettings) -> io::Result<()> {
     let data_dir = &settings.data_dir;
     let Some(named) = read_if_there(&marker(settings))? else {

@@ -1,4 +1,4 @@
-//! PostgreSQL's log files: retention, and the reason for a failed start.
+//! Deletes PostgreSQL's old log files, and searches its logs for the reason why a start failed.
 //!
 //! The server writes JSON to `log/` in its data directory and starts a new file every hour or 10 MB. Until the server
 //! has opened that log, its output goes to the startup log in the agent's directory.
@@ -24,8 +24,8 @@ struct LogFile {
 }
 
 impl Installation {
-    /// Deletes the log files that exceed the size or age limit. `is_unread` receives a file's name and size, and the
-    /// file is kept if it returns true.
+    /// Deletes the log files that exceed the size or age limit. A file is kept if `is_unread` returns true for the
+    /// file's name and size.
     pub(crate) fn try_prune_logs(&self, is_unread: impl Fn(&str, u64) -> bool) -> io::Result<()> {
         let settings = &self.settings;
         let LogRetention { max_size_mb, max_age_s } = settings.logs;
@@ -93,7 +93,8 @@ impl Installation {
         self.settings.state_dir.join("postgres.log")
     }
 
-    /// Opens the startup log for a new postmaster. The log grows only when PostgreSQL starts, so it is rotated here.
+    /// Opens the startup log for a new postmaster, and first rotates the log if it is too large. No other rotation is
+    /// needed, because this log grows only when PostgreSQL starts.
     pub(crate) fn open_startup_log(&self) -> io::Result<File> {
         let path = self.startup_log();
         fs::create_dir_all(&self.settings.state_dir)?;
@@ -109,8 +110,8 @@ impl Installation {
         format!("see {} and {}", self.startup_log().display(), folder.display())
     }
 
-    /// The reason that the postmaster `pid` logged for exiting. Lines from other processes are left out, because they
-    /// may hold tenants' data.
+    /// Finds in the logs why the postmaster with this `pid` exited. Lines from other processes are left out, because
+    /// those lines may hold tenants' data.
     pub(crate) fn start_failure(&self, pid: u32) -> String {
         #[derive(Deserialize)]
         struct Line {

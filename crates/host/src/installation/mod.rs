@@ -49,7 +49,8 @@ impl Installation {
     /// How the agent reaches the instance: over its socket, as the superuser.
     pub(crate) async fn connector(&self) -> Connector {
         let major = match self.data_version() {
-            // There is no data yet. A later initdb or clone will have the programs' version.
+            // There is no data yet. The data that initdb or a clone creates later will have the same version as the
+            // installed programs.
             0 => self.major_version().await.unwrap_or_default().parse().unwrap_or(0),
             major => major,
         };

@@ -1,4 +1,4 @@
-//! Finds the OS user that PostgreSQL runs as, and creates files and directories owned by it.
+//! Finds the OS user that PostgreSQL runs as, and creates files and directories owned by that user.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
@@ -51,14 +51,14 @@ impl OsUser {
         Ok(peers)
     }
 
-    /// Makes a folder that the instance owns.
+    /// Creates a folder that this user owns.
     pub(crate) fn folder(&self, path: &Path, mode: u32) -> io::Result<()> {
         fs::create_dir_all(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
         self.give(path)
     }
 
-    /// Atomically replaces a file that the instance owns.
+    /// Atomically replaces a file. This user owns the new file.
     pub(crate) fn file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         // Keep the original extension in the temporary name. Otherwise `server.crt` and `server.key` would share one
         // temporary file.

@@ -51,9 +51,11 @@ impl HostSettings {
         }
     }
 
-    /// The ranges that a local probe connects from. Like PostgreSQL, the agent resolves a host name only once. For a
-    /// host name the loopback ranges are added, because a connection to the machine's own address may come from a
-    /// loopback address.
+    /// The address ranges that a local probe connects from.
+    ///
+    /// If `listen` has a host name, the agent resolves the name only once, as PostgreSQL does. The result then also
+    /// includes the loopback ranges, because a connection to the machine's own address may come from a loopback
+    /// address.
     pub(crate) async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
         let name = self.own_host();
         let found = tokio::net::lookup_host((name, self.port)).await;

@@ -27,8 +27,8 @@ impl Installation {
     }
 }
 
-/// Call this after a promotion and before tenants are admitted. Otherwise a tenant's session could load the page of
-/// zeros into PostgreSQL's cache.
+/// Resets each unlogged sequence whose page is all zeros. Call this after a promotion and before tenants are admitted.
+/// Otherwise a tenant's session could load the page of zeros into PostgreSQL's cache.
 pub(crate) async fn repair_unlogged_sequences(server: &Server, forks: InitForks) -> Result<(), Error> {
     let mut forks = forks.await.map_err(io::Error::from)??;
     forks.retain(|fork| is_zero_page(&main_fork(fork)));

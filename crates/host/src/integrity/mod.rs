@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 3;
 pub struct Outcome {
     /// The objects that have a damaged page or a missing file.
     pub on_disk: BTreeSet<String>,
-    /// The other objects that failed `amcheck`.
+    /// The objects that failed `amcheck` and are not in `on_disk`.
     pub inconsistent: BTreeSet<String>,
     pub has_amcheck: bool,
     /// Why the check did not finish. Damage that was found before the error is still reported.
@@ -119,8 +119,9 @@ async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Re
 }
 
 impl Outcome {
-    /// Whether a text from [`Outcome::damage`] reports only damaged pages or missing files. Returns false if the text
-    /// was shortened. A standby can detect these two kinds of damage, although it cannot run `amcheck`.
+    /// Whether a text from [`Outcome::damage`] reports only damaged pages or missing files. A standby can detect these
+    /// two kinds of damage, although it cannot run `amcheck`. Returns false if the text does not name all damaged
+    /// objects.
     pub fn is_only_on_disk(damage: &str) -> bool {
         damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }

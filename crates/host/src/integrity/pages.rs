@@ -75,7 +75,8 @@ pub(super) async fn scan(host: &Host, folder: &str, bytes_per_s: u64) -> Result<
 
 /// Checks the suspect pages again after a checkpoint, and returns the relations that are really damaged.
 ///
-/// After a crash or a clone, a page on disk may be torn until a checkpoint writes the version that the WAL restored.
+/// After a crash or a clone, a page on disk may be torn. WAL replay restores that page in memory, and the checkpoint
+/// writes the restored page to disk.
 async fn confirm(host: &Host, suspects: BTreeMap<Segment, Vec<u32>>) -> Result<BTreeSet<String>, Error> {
     let mut session = host.server().control("postgres").await?;
     sqlx::raw_sql("SET statement_timeout = 0; CHECKPOINT").execute(&mut session).await?;

@@ -7,8 +7,8 @@ use sqlx::PgConnection;
 
 use crate::handle::Host;
 
-/// Finds lines that cannot be parsed, and rules that allow connections without TLS, with an insecure method, from any
-/// address, or for replication.
+/// Finds lines that cannot be parsed, and rules that allow too much. Examples are rules that allow connections without
+/// TLS, with an insecure method, from any address, or for replication.
 ///
 /// Two rules are exempt and may allow any address. The first lets members log in to each other with a certificate. The
 /// second lets the source of a move log in to the tenant's new database with a certificate and a password.

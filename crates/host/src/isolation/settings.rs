@@ -16,10 +16,10 @@ use crate::handle::Host;
 /// Settings from `ALTER SYSTEM`, which take precedence over the generated file.
 const OVERRIDES: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_settings \
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
-/// A group may change this setting, but may list only allowed libraries in it.
+/// A group's configuration may change this setting, but the value may list only allowed libraries.
 const PRELOADED: &str = "shared_preload_libraries";
-/// These settings change when the group gets its first standby or loses its last. Each entry is written as the subject
-/// of a finding.
+/// The subjects of the findings for two settings. Both settings change when the group gets its first standby or loses
+/// its last standby.
 const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 

@@ -26,8 +26,8 @@ pub const SLOT_PREFIX: &str = "reeve__";
 /// The first line of the replication section in `postgresql.conf`. The section exists only in a group with standbys.
 /// Every release writes this same line, and `is_configured_for_standbys` searches for it.
 const HEADING: &str = "# Replication within the group.\n";
-/// Settings for every member. With `restart_after_crash = off`, a crashed backend stops the server. An automatic
-/// restart would make commits visible that no standby has received.
+/// Settings for every member. With `restart_after_crash = off`, the server stops when a backend crashes. If the server
+/// restarted by itself, clients could see commits that no standby has received.
 const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
     wal_keep_size = '1GB'\n\
     wal_retrieve_retry_interval = '100ms'\n\
@@ -79,7 +79,8 @@ impl Members {
         }
     }
 
-    /// How much WAL a member must keep to cover everything that is not archived yet. 0: no more than usual.
+    /// How much WAL a member must keep to cover everything that is not archived yet. 0 means that the usual
+    /// `wal_keep_size` is enough.
     pub(crate) fn needed_wal_mb(&self) -> u64 {
         self.needed_wal_mb.load(Ordering::Relaxed)
     }

@@ -29,7 +29,8 @@ pub(super) async fn run(pitr: Pitr) {
         // mode alone does not stop archiving.
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
         *pitr.archive.lock() = keep::Archive::Unknown;
-        // Stop archiving: by the time this member is promoted again, the group may have another repository.
+        // Turn archiving off once this member is no longer the primary. By the time the member is promoted again, the
+        // group may have another repository.
         if has_ended || host.mode() == Mode::Standby {
             wal::stop_archiving(host);
         }

@@ -12,17 +12,17 @@ use crate::disk;
 use crate::handle::Host;
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A working archive can be this many segments behind.
+/// A backlog of this many segments is normal, even when archiving works.
 const USUAL_SEGMENTS: u64 = 2;
 /// On a nearly full disk, a backlog of at least this many segments is discarded at once, even if archiving works.
 const LARGE_SEGMENTS: u64 = 16;
-/// A smaller backlog is discarded only once its oldest segment has waited this long.
+/// A backlog of fewer than `LARGE_SEGMENTS` is discarded only once its oldest segment has waited this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Free space that is reserved for the WAL that PostgreSQL writes while the discarded segments are being removed. On a
 /// very small disk, the reserve is limited to a quarter of the disk.
 const RESERVE_BYTES: u64 = 8 * SEGMENT_BYTES;
 
-/// How long the archiver gets to mark the discarded segments as done.
+/// How long the agent waits for PostgreSQL's archiver to mark the discarded segments as done.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCARD_POLL: Duration = Duration::from_millis(50);
 
@@ -36,8 +36,8 @@ struct Backlog {
     disk_bytes: u64,
 }
 
-/// Returns an error if unarchived WAL is piling up. Waiting for a [`wal::Mark`] to be archived would reveal the same
-/// fault, but later, and a small disk could be full by then.
+/// Returns an error if unarchived WAL is piling up. The agent would also notice the fault when a [`wal::Mark`] is not
+/// archived in time. But that takes longer, and a small disk could be full by then.
 pub(super) async fn fault(host: &Host) -> Option<Error> {
     let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
     let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;
@@ -122,8 +122,8 @@ impl Backlog {
         wal::is_on(host).then_some(backlog)
     }
 
-    /// Whether the backlog takes at least a third of its possible space: its own size, plus the free space above the
-    /// reserve.
+    /// Whether the backlog fills at least a third of the space available to it. That space is the backlog's own size
+    /// plus the free space, minus the reserve.
     fn is_crowding(&self) -> bool {
         2 * self.segments * SEGMENT_BYTES >= self.free_bytes.saturating_sub(self.reserve_bytes())
     }

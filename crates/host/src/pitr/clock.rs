@@ -19,7 +19,8 @@ pub(super) struct ClockWatch {
     jump: Option<(Jump, Duration)>,
 }
 
-/// A reading of PostgreSQL's clock, with the times since boot just before and just after it.
+/// A reading of PostgreSQL's clock. `sent` and `received` are the time since boot just before and just after the
+/// reading.
 #[derive(Clone, Copy)]
 struct Sample {
     time: i64,
@@ -46,8 +47,8 @@ impl ClockWatch {
         Ok(true)
     }
 
-    /// If the clock has jumped recently, records the jump in the WAL. Each call records it again, because a restore
-    /// reads only the WAL around its target time.
+    /// If the clock has jumped recently, records the jump in the WAL. Each call records the jump again, because a
+    /// restore reads only the WAL around its target time and could miss a single record.
     pub(super) async fn record(&self, host: &Host) -> Result<(), Error> {
         let is_recent = |at: Duration| micros(guard::now().saturating_sub(at)) <= NEAR_MICROS;
         if let Some((jump, _)) = self.jump.filter(|(_, at)| is_recent(*at)) {

@@ -62,7 +62,7 @@ pub(super) struct Run {
     pub(super) gap: Option<Segment>,
 }
 
-/// The recoverable runs and the gaps along one timeline history.
+/// The recoverable [`Run`]s and the gaps between them, for one timeline and its ancestors.
 #[derive(Debug, Default)]
 pub(super) struct Continuity {
     /// Oldest first.
@@ -103,8 +103,8 @@ pub(super) fn check(
 }
 
 impl Run {
-    /// The run's segments from near `lsn` onward. The argument `before` is the number of segments to include ahead of
-    /// the segment that holds `lsn`.
+    /// The run's segments from near `lsn` onward. The result starts up to `before` segments earlier than the segment
+    /// that holds `lsn`.
     pub(super) fn starting_near<'a>(
         &self,
         history: &'a History,

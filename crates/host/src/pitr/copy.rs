@@ -22,8 +22,8 @@ use super::pgbackrest::PgBackRest;
 use super::{BASE_DAMAGED, Pitr, archive_error, config};
 use crate::store;
 
-/// After this long, a pass stops copying base backups and leaves the rest to the next pass. That way base backups do
-/// not delay the copying of new WAL.
+/// The time limit for copying base backups in one pass (one call of `copy_archive`). The next pass copies the rest.
+/// That way base backups do not delay the copying of new WAL.
 const PASS_MAX: Duration = Duration::from_secs(60);
 const SEGMENTS_AT_ONCE: usize = 4;
 const DAY_MICROS: i64 = 86_400_000_000;
@@ -51,7 +51,8 @@ pub struct Copied {
 struct Plan<'a> {
     /// WAL segments, and other files that belong to no base backup.
     unordered: Vec<&'a str>,
-    /// Each base backup with its manifest last, then the info files.
+    /// The files that must be copied in order. Each base backup's manifest follows that backup's other files, and the
+    /// info files come last.
     ordered: Vec<&'a str>,
 }
 
@@ -62,7 +63,8 @@ impl Pitr {
         let original =
             PgBackRest::configure(host, repository, host.installation().work_folder().join("copy-from"))
                 .await?;
-        // List the base backups before the files, so that the file listing includes the WAL that they need.
+        // List the base backups first and the files second, so that the file listing includes the WAL that those
+        // backups need.
         let bases = original.bases().await?;
         let labels = retained(&bases, repository.keep_days, jiff::Timestamp::now().as_microsecond());
         let (files, present) = (from.list_below(&folder).await?, to.list_below(&folder).await?);
@@ -73,7 +75,8 @@ impl Pitr {
         )
         .await?;
         if INFO_FILES[..2].iter().any(|name| present.contains(*name)) {
-            // Set the files' owner first, because the previous pass may have been interrupted before it set the owner.
+            // First make PostgreSQL's user the owner of the copied files. The previous pass may have been interrupted
+            // before it did so.
             give_to_postgres(to, &folder, &original).await?;
             check_same_repository(&original, &copy).await?;
         }
@@ -205,8 +208,8 @@ async fn copy_files(from: &Store, to: &Store, folder: &str, plan: Plan<'_>) -> R
     Ok(true)
 }
 
-/// Fails if the original repository was recreated after the copy was made. The original then has a different key, so
-/// its files would be unreadable in the copy.
+/// Fails if the original repository was recreated after the copy was made. The original then has a different
+/// encryption key, so its files would be unreadable in the copy.
 async fn check_same_repository(original: &PgBackRest, copy: &PgBackRest) -> Result<(), Error> {
     match wal_key(original).await? == wal_key(copy).await? {
         true => Ok(()),

@@ -13,7 +13,8 @@ use sqlx::Connection;
 use super::Pitr;
 use crate::outcome::{Outcome, Proof, StepResult};
 
-/// Each id, other than `$1`, after which a role or a database is named, and whether the tenant has its own database.
+/// Lists the tenant ids that appear in the names of roles and databases, except the id `$1`. Each row also shows
+/// whether the tenant's main database exists.
 const TENANTS: &str = "SELECT left(name, 14), bool_or(is_own) FROM ( \
         SELECT datname::text, length(datname) = 14 FROM pg_database \
         UNION ALL SELECT rolname::text, false FROM pg_roles) AS named (name, is_own) \
@@ -28,9 +29,11 @@ pub(super) struct Tenants {
 }
 
 impl Pitr {
-    /// The step `list_archive`. At the end of an archive, the tenants' recoveries reuse this step's scratch server.
+    /// Runs the step `list_archive`. If this step replays a lost group's archive to its end, the recoveries of the
+    /// group's tenants reuse this step's scratch server.
     pub async fn list_archive(&self, point: &PointInTime, progress: &Progress) -> StepResult {
-        // Ask for the empty canary database, so that a restore to a time copies no tenant's files.
+        // A restore to a given time copies only the requested database. Request the empty canary database, so that no
+        // tenant's files are copied.
         let recovered = self.recover(point, CANARY, progress).await?;
         let tenants = Tenants::of(&recovered.server).await?;
         let proof = Proof::of(format!("the WAL archive has {} tenant databases", tenants.databases.len()));
@@ -58,7 +61,8 @@ impl Tenants {
         tenants
     }
 
-    /// The format of the file in which a restored server keeps this list: a version, and then one line per tenant.
+    /// Renders the file in which this list is saved for a restored server. The file has a format version, and then one
+    /// line per tenant.
     pub(super) fn to_text(&self) -> String {
         let databases = self.databases.iter().map(|id| format!("database {id}\n"));
         let leftovers = self.leftovers.iter().map(|id| format!("leftover {id}\n"));

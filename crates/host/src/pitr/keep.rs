@@ -30,14 +30,15 @@ pub(super) enum Archive {
     Unknown,
     /// There is no archive, or it is new and has no history to continue.
     Absent,
-    /// The archive may lack any segment from before this agent began to write it.
+    /// The agent has not listed the archive yet. The archive may lack any segment from before this agent began to
+    /// write to it.
     NotListed,
     /// The archive lacks only the segments that are waiting in PostgreSQL's archive queue.
     Listed,
 }
 
-/// Adjusts `wal_keep_size`. `waiting_segments` is `None` while archiving is off. While the needed amount is unknown,
-/// as during a change of primary, the last value stays.
+/// Adjusts `wal_keep_size`. `waiting_segments` is `None` while archiving is off. If the needed amount of WAL is
+/// unknown, for example during a change of primary, this uses the last known amount.
 pub(super) async fn update(host: &Host, archive: Archive, waiting_segments: Option<u64>) {
     let needed = match archive {
         _ if host.mode() != Mode::Primary => None,

@@ -19,7 +19,7 @@ use crate::config_files::archive_command::absolute;
 const OK: u32 = 0;
 const NO_BACKUP: u32 = 2;
 const NO_STANZA: [u32; 2] = [1, 3];
-/// How many segments at the end of a run are searched for a commit.
+/// How many segments at the end of a [`Run`] (an unbroken sequence of WAL segments) are searched for a commit.
 const SEARCHED_MAX: usize = 16;
 
 /// A repository's contents along its newest timeline.
@@ -30,8 +30,8 @@ pub(super) struct Listing {
     pub(super) continuity: Continuity,
     /// All base backups, including those that cannot be recovered from.
     pub(super) bases: Vec<Base>,
-    /// The name of a later timeline's history file, if that file is missing. The timeline's segments are in the store,
-    /// but cannot be replayed without the file.
+    /// The name of a missing history file. It is set if the store has segments of a later timeline but lacks that
+    /// timeline's history file. Those segments cannot be replayed without the file.
     missing_history: Option<String>,
 }
 
@@ -184,7 +184,7 @@ impl PgBackRest {
 }
 
 impl Listing {
-    /// Names the missing file that ends a run before the end of the archive.
+    /// If the run ends before the archive does, names the missing file that causes the gap.
     pub(super) fn gap_after(&self, run: &Run) -> Option<String> {
         let history =
             || self.missing_history.as_ref().map(|name| format!("the timeline history file {name}"));

@@ -20,7 +20,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a backup or a restore may run without output. pgBackRest prints a line for each file, and a file is at
 /// most 1 GiB.
 const FILE_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// The minimum traffic within one timeout that counts as progress. A smaller amount is only keep-alives and retries.
+/// pgBackRest counts as making progress if it transfers at least this many bytes per timeout period. Less traffic than
+/// that is only keep-alives and retries.
 const PROGRESS_BYTES: u64 = 1 << 20;
 const ERROR_CHARS_MAX: usize = 300;
 /// The commands that write to an existing repository.
@@ -72,8 +73,8 @@ impl PgBackRest {
         Ok(pgbackrest)
     }
 
-    /// The repository that PostgreSQL archives to, for reading. It uses the configuration on disk, and so needs no
-    /// registry.
+    /// Returns a handle for reading the repository that PostgreSQL archives to. The handle uses the configuration on
+    /// disk, so it works without the registry.
     pub(super) fn from_disk(host: &Host) -> PgBackRest {
         let folder = crate::config_files::archive_command::folder(host.installation());
         PgBackRest { host: host.clone(), folder, path: None, files: Vec::new() }

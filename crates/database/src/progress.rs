@@ -1,4 +1,5 @@
-//! The progress of long steps. Heartbeats report it, and each advance extends the step's deadline.
+//! Tracks the progress of a long step. Heartbeats report the progress. Whenever the step makes progress, its deadline
+//! is extended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ struct State {
 }
 
 impl Progress {
-    /// Starts a phase at 0. `total` is 0 if it is not known.
+    /// Starts a new phase, and resets the amount of work done to 0. Pass 0 as `total` if the total is not known.
     pub fn begin(&self, note: &str, total: u64, unit: &str) {
         let mut state = self.0.lock();
         let reported = &mut state.reported;

@@ -9,7 +9,7 @@ use reeve_domain::monitoring::redact::Allowlist;
 use sqlx::postgres::PgDatabaseError;
 use sqlx::{PgConnection, Row};
 
-/// At this many names the cache is cleared. Names are then read again as statements need them.
+/// The cache is cleared when it holds this many names. Names are then read again as statements need them.
 const NAMES_MAX: usize = 500_000;
 
 /// The names in the catalog. Enum labels are excluded, because they are values.
@@ -39,7 +39,8 @@ pub async fn catalog_names(session: &mut PgConnection) -> sqlx::Result<Vec<Strin
     rows.iter().map(|row| row.try_get(0)).collect()
 }
 
-/// Whether the error came from `RAISE` or `ASSERT` in PL/pgSQL. In that case, user code chose its texts and fields.
+/// Whether the error came from `RAISE` or `ASSERT` in PL/pgSQL. In that case, user code chose the error's texts and
+/// fields.
 pub(crate) fn is_raised(error: &PgDatabaseError) -> bool {
     matches!(error.routine(), Some("exec_stmt_raise" | "exec_stmt_assert"))
 }
@@ -53,7 +54,8 @@ pub(crate) fn names_of(error: &PgDatabaseError, sql: &str) -> Allowlist {
     known
 }
 
-/// The cached names of one server. Its tenants mostly use the same names.
+/// A cache of the catalog names on one server. The server's tenants share the cache, because they mostly use the same
+/// names.
 #[derive(Clone, Default)]
 pub struct Names(Arc<Mutex<Known>>);
 

@@ -14,9 +14,9 @@ pub fn verifier(password: &str) -> String {
 /// A verifier with one iteration instead of 4096. Use it only for a [`random_password`] that the agent itself logs in
 /// with.
 ///
-/// Iterations slow down guessing, but a password of 256 random bits cannot be guessed anyway. The iterations are
-/// computed three times for each login: here, in the client, and in `ALTER ROLE`, which tests the verifier against the
-/// empty password.
+/// Iterations slow down guessing, but a password of 256 random bits cannot be guessed anyway. Iterations also cost
+/// time, because they are computed three times for each login: here, in the client, and in `ALTER ROLE`. (`ALTER ROLE`
+/// tests the verifier against the empty password.)
 pub fn quick_verifier(password: &str) -> String {
     let sign = |key: &[u8], text: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
     let salt: [u8; 16] = rand::random();

@@ -16,7 +16,7 @@ use crate::{provision, roles};
 /// The error code for a server that is already used by another group of the cluster.
 pub const CLAIMED: &str = "CLAIMED";
 
-/// Selects the comment on the cluster's marker role `$1`, and whether the account has that role's privileges.
+/// Selects the comment on the cluster's marker role `$1`, and whether the admin account has that role's privileges.
 const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), ''), pg_has_role(oid, 'USAGE') \
     FROM pg_roles WHERE rolname = $1";
 const FOREIGN_CONTROL_OBJECTS: &str = "SELECT 'role ' || rolname FROM pg_roles \
@@ -63,7 +63,8 @@ pub async fn has_claim(server: &Server) -> Result<bool, Error> {
     is_claimed(&server.observer(), server.require_sharing()?).await
 }
 
-/// The tenants for which this cluster has a database or a group role on the server, excluding the shadow database.
+/// The tenants for which this cluster has a database or a group role on the server. The shadow database is not listed:
+/// it has a tenant id, but is only a scratch database.
 pub async fn tenants(server: &Server) -> Result<BTreeSet<TenantId>, Error> {
     let names: Vec<String> = sqlx::query_scalar(server.fill(TENANTS)).fetch_all(server).await?;
     let shadow = server.shadow_id();

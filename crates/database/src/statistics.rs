@@ -74,8 +74,9 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
-    // An account that cannot read `pg_authid` reads `pg_roles`, which does not show password changes. For such an
-    // account, use the server's count of role updates, although the count does not show which role changed.
+    // If the admin account cannot read `pg_authid`, the query uses `pg_roles`, which does not show password changes.
+    // To detect such changes, use the server's total count of role updates. That count does not show which role
+    // changed.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",

@@ -7,7 +7,7 @@ use reeve_domain::values::Cidr;
 
 use crate::identifiers::RoleSuffix;
 
-/// A tenant's settings, as the registry sends them to the agent in a step's order.
+/// A tenant's settings, as the registry sends them when it orders the agent to run a step.
 #[derive(Clone, Debug)]
 pub struct TenantSpec {
     pub id: TenantId,
@@ -51,7 +51,7 @@ impl Slot {
 }
 
 /// The tenant id of the shadow database and its roles. The shadow is a scratch database, built from a channel's files.
-/// The caller must hold the shadow's lock while using it.
+/// The caller must hold the agent's lock on the shadow database while using that database.
 pub fn shadow_id() -> TenantId {
     TenantId::from_random(0)
 }

@@ -20,7 +20,8 @@ use super::stream::{NO_LIMIT, Stream};
 use crate::backoff::Backoff;
 use crate::error::Error;
 
-/// How long clients get to notice the hold. A session that was active this recently may be between two statements.
+/// How long clients get to notice the hold. An idle session also counts as busy for this long after its last
+/// statement, because it may be about to send another statement.
 const NOTICE: Duration = Duration::from_millis(100);
 /// How long to wait for clients that ignore the hold, once the transactions from before the hold have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
@@ -49,8 +50,8 @@ const OWN_PIDS: &str = "SELECT pg_backend_pid() \
 /// `close` may be cancelled when the pause has lasted too long, so `reopen` must also undo a partial `close`. A caller
 /// that cancels [`super::follow::run`] must reopen the source itself.
 pub trait Switch: Send {
-    /// Returns whether the switch may begin. This is called twice a second, even while the copy is still catching up.
-    /// It must return at once, because no changes are applied meanwhile.
+    /// Returns whether the switch may begin. This method is called twice a second, even while the copy is still
+    /// catching up. The method must return at once, because the move applies no changes during the call.
     fn permission(&mut self) -> impl Future<Output = Result<Permission, Error>> + Send;
 
     /// Asks the clients to delay new transactions if `is_on` is true, and to resume otherwise. Returns whether the
@@ -59,8 +60,8 @@ pub trait Switch: Send {
     fn hold(&mut self, is_on: bool) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Makes the source refuse new sessions, ends all sessions that could write, and verifies the result. The sessions
-    /// `own_pids` must stay open. They are the move's own, including its WAL sender. The move opens no further session
-    /// while the source is closed.
+    /// in `own_pids` must stay open, because the move itself uses them. One of them is the move's WAL sender. The move
+    /// opens no further session while the source is closed.
     fn close(&mut self, own_pids: &[i32]) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Undoes `close`. Safe to repeat.
@@ -108,7 +109,7 @@ struct Attempt<'a, 'b, 'c, S> {
     closed_at: Option<Instant>,
 }
 
-/// How the pause has ended.
+/// How the clients' pause ended.
 enum Ending {
     Complete,
     CalledOff,
@@ -136,7 +137,7 @@ impl Attempts {
     }
 
     /// Makes attempts until the copy is complete, and returns a line for the report. Returns `None` if an attempt was
-    /// interrupted during a statement. The sessions cannot be used again in that case.
+    /// interrupted during a statement. The move's sessions cannot be used again in that case.
     pub(super) async fn run<S: Switch>(
         &mut self,
         monitor: &mut Monitor<'_, '_, S>,
@@ -388,7 +389,8 @@ impl<S: Switch> Attempt<'_, '_, '_, S> {
         if let Err(error) = switch.hold(false).await {
             warn!(%error, "cannot release the clients; they resume when the hold expires");
         }
-        // Make the error permanent: a retry would continue the move while the tenant stays locked out.
+        // If the source could not be reopened, make the error permanent. A retry would continue the move while the
+        // tenant stays locked out.
         reopened.map_err(|error| error.of("the source is still closed").for_good())
     }
 }

@@ -1,4 +1,4 @@
-//! Groups a database's relations by how their contents reach the copy.
+//! Lists a database's relations, grouped by the method that a move uses to copy their contents.
 
 use sqlx::PgConnection;
 

@@ -21,7 +21,8 @@ const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
 const INVALID_VALUE: &str = "22023";
 
-/// Applies the settings to the tenant's own database or to a side database. Open sessions keep their earlier settings.
+/// Applies the settings to the tenant's own database, or to a side database (see `backup::side`). Open sessions keep
+/// their earlier settings.
 pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Result<(), Error> {
     let mut settings = tenant.database_settings.clone();
     if tenant.large_objects {

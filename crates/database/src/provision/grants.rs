@@ -21,9 +21,9 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
 
 /// Statements that keep a database's tenant from changing privileges until the transaction ends.
 ///
-/// They also end every session in that database that has uncommitted writes, because PostgreSQL does not show which
-/// sessions changed privileges. Ending sessions is disruptive, so use these statements only after a concurrent
-/// privilege change has made an attempt fail.
+/// A session may already have changed a privilege without committing, and PostgreSQL does not show which sessions have
+/// done so. The statements therefore also end every session in that database that has uncommitted writes. Ending
+/// sessions is disruptive, so use these statements only after a concurrent privilege change has made an attempt fail.
 const LOCK_PRIVILEGES: [&str; 2] = [
     "LOCK TABLE pg_default_acl, pg_class, pg_attribute, pg_proc, pg_namespace, pg_type, pg_policy, \
      pg_largeobject_metadata IN SHARE ROW EXCLUSIVE MODE",
@@ -31,8 +31,8 @@ const LOCK_PRIVILEGES: [&str; 2] = [
      WHERE datname = current_database() AND usename <> {account} AND backend_xid IS NOT NULL",
 ];
 
-/// Returns [`LOCK_PRIVILEGES`] if the account can lock catalogs and the server is not shared. Otherwise returns no
-/// statements, and a concurrent privilege change may make the next attempt fail too.
+/// Returns [`LOCK_PRIVILEGES`] if the admin account can lock catalogs and the server is not shared. Otherwise returns
+/// no statements, and a concurrent privilege change may make the next attempt fail too.
 pub(super) fn lock_privileges(server: &Server) -> Vec<Statement> {
     match server.capabilities().has(Capability::WriteCatalogs) && !server.is_shared() {
         true => LOCK_PRIVILEGES.map(|sql| server.fill(sql).0).into(),
@@ -87,7 +87,7 @@ const LEND_SCHEMAS: [&str; 2] = [
 /// code.
 ///
 /// To revoke, the grantor needs access to the schema and a grant option from the owner. The grantor may have lost
-/// both, so this SQL grants them temporarily.
+/// both, so this SQL temporarily gives both to the grantor.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

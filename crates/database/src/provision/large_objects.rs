@@ -1,5 +1,5 @@
-//! Reassigns large objects from a tenant's logins to its group role. That is needed on servers where the account cannot
-//! stop logins from creating large objects.
+//! Reassigns large objects from a tenant's logins to the tenant's group role. Reassigning is needed on servers where
+//! the admin account cannot stop logins from creating large objects.
 
 use reeve_domain::TenantId;
 

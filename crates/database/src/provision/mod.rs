@@ -22,14 +22,15 @@ pub const READY: &str = "reeve database, closed to all but its tenant";
 const COUNT: &str = "SELECT count(*) FROM pg_database WHERE datname = $1 AND oid IN {our_databases}";
 const NOT_PERMITTED: &str = "42501";
 
-/// The built-in features that `PUBLIC` can still use, because the revocations of [`schema_grants`] had no effect.
+/// Lists the built-in features that `PUBLIC` can still use. A feature is listed if its `REVOKE` in [`schema_grants`]
+/// had no effect.
 const KEPT_BY_PUBLIC: &str = "SELECT 'the language plpgsql' WHERE has_language_privilege('public', 'plpgsql', 'USAGE') \
     UNION ALL SELECT 'large objects' WHERE has_function_privilege('public', 'lo_create(oid)', 'EXECUTE')";
 
 /// Creates the tenant's database, or finishes setting it up. Public access is revoked before the database contains any
 /// tenant code. On a shared server, the tenant cannot connect yet; see the module `admission`.
 ///
-/// The tenant's roles must exist. Returns a warning for each privilege that the account could not revoke.
+/// The tenant's roles must exist. Returns a warning for each privilege that the admin account could not revoke.
 pub async fn create_database(
     server: &Server,
     tenant: &TenantSpec,
@@ -165,8 +166,9 @@ pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Stat
         false => Ident::of(tenant),
     };
     let mut grants = grants_with_connect(database, tenant, &connects);
-    // Grant `CONNECT` directly to the account. Otherwise, each time the account connects, PostgreSQL would search the
-    // account's thousands of role memberships for the owner role.
+    // Grant `CONNECT` directly to the admin account. Otherwise the account would have this privilege only through the
+    // owner role. To find that role, PostgreSQL would search thousands of role memberships each time the account
+    // connects.
     let direct = format!("GRANT CONNECT ON DATABASE {} TO CURRENT_USER", quoted(database));
     grants.extend((!server.capabilities().has(Capability::ActAsAnyRole)).then_some(direct));
     grants
@@ -241,8 +243,8 @@ pub async fn create_owner(server: &Server) -> Result<(), Error> {
     Ok(())
 }
 
-/// Creates the canary database. It has no legitimate use, so any session in it is a finding. Every probe tests access
-/// to this database.
+/// Creates the canary database. This database has no legitimate use, so any session in it is reported as a finding.
+/// Every probe step verifies that a tenant's login cannot connect to it.
 pub async fn create_canary(server: &Server) -> Result<(), Error> {
     let (canary, owner) = (server.canary(), server.owner_role());
     let known: i64 = sqlx::query_scalar(server.fill(COUNT)).bind(canary).fetch_one(server).await?;

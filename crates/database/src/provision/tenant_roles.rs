@@ -1,4 +1,5 @@
-//! Creates and drops a tenant's roles: a group, an owner of objects, two alternating logins, and a migration role.
+//! Creates and drops a tenant's five roles: a group role, an owner role that owns the tenant's objects, two
+//! alternating logins, and a migration role.
 
 use reeve_domain::TenantId;
 use sqlx::Row;
@@ -29,8 +30,8 @@ pub async fn create(server: &Server, tenant: &TenantSpec, slot: Slot, verifier: 
 
     let statements = [
         create(&group, format!("NOLOGIN {PLAIN}")),
-        // The owner role is a member of the group role, so that it can still alter materialized views that the group
-        // owns.
+        // Make the owner role a member of the group role. The owner role can then alter materialized views that the
+        // group role owns.
         create(&ddl, format!("NOLOGIN INHERIT {PLAIN} IN ROLE {group}")),
         create(&a, login.clone()),
         create(&b, login),
@@ -73,12 +74,13 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
-            // If no database refers to the roles now, keep the databases that the previous attempt found. Their
-            // tenants may grant privileges to the roles again at any moment.
+            // If no database refers to the roles now, reuse the list of databases from the previous attempt. The
+            // tenants of those databases may grant privileges to the roles again at any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
-            // The roles are dropped in the same transaction that revokes their privileges in the last database. Only
-            // that database is safe from new grants, so put a different database last at each attempt.
+            // One transaction revokes the privileges in the list's last database and drops the roles. In the other
+            // databases, a tenant has time to grant privileges again before the drop. So put a different database
+            // last at each attempt.
             let index = tried % naming.len().max(1);
             naming.rotate_left(index);
         }

@@ -1,8 +1,8 @@
 //! The login that dumps one tenant's databases on a shared server.
 //!
 //! The login has the privileges of the tenant's own roles. It does not get `pg_read_all_data`, which would also give
-//! access to unrelated databases. Each agent process sets its own password for the login in [`admit`], so only the
-//! process that called that function last can log in.
+//! access to unrelated databases. Each agent process has its own password for the login, and [`admit`] sets that
+//! password. So only the process that most recently called [`admit`] can log in.
 
 use super::{create_if_missing, joined};
 use crate::admission;

@@ -24,22 +24,24 @@ pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Er
     session
 }
 
-/// Like [`open`], but the role cannot log in again while the session lasts. Use it for work that may take hours.
+/// Like [`open`], but the role cannot log in again while the session lasts. Use this function for work that may take
+/// hours.
 pub async fn open_once(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
     let session = open(server, tenant).await?;
     expiring::refuse_logins(server, &Ident::role(tenant, RoleSuffix::Mig), 2).await?;
     Ok(session)
 }
 
-/// Like [`disable`], but only logs a failure, so that the earlier error is reported.
+/// Like [`disable`], for a caller that already has an error to return. A failure to disable the role is only logged,
+/// so that it does not replace the caller's error.
 pub async fn disable_after_error(server: &Server, tenant: &TenantId) {
     if let Err(error) = disable(server, tenant).await {
         warn!(%error, "the migration role could not be disabled; its password expires in 15 minutes");
     }
 }
 
-/// Enables the role for a migration tool, whose pool may open several sessions. The database has five spare connections
-/// for this.
+/// Enables the role for a migration tool, whose pool may open several sessions. The database's connection limit
+/// includes five spare connections for these sessions.
 pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroizing<String>, Error> {
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");

@@ -14,12 +14,13 @@ use crate::server::{Server, Statement};
 /// The role with which a group's standbys replicate.
 pub const REPLICATOR: &str = "ctl_replicator";
 
-/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the socket to the database that
-/// has the member's name; see `backup::side`.
+/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the socket, to the database with
+/// the same name as the member. See `backup::side`.
 pub(crate) const LOAD_ROLE: &str = "ctl_load";
 
-/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the network to the database that
-/// has the member's name. The member needs a certificate of the cluster as well as its password; see `online::login`.
+/// A role without privileges. `pg_hba.conf` lets each member of this role log in over the network, to the database
+/// with the same name as the member. The member needs both its password and a certificate issued by the cluster. See
+/// `online::login`.
 pub(crate) const MOVE_ROLE: &str = "ctl_move";
 
 /// Lets the dump role log in to a database. If the server is not shared and the role can already log in, nothing is
@@ -52,7 +53,8 @@ pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Res
 }
 
 /// Completes the options of `CREATE ROLE` for any of Reeve's roles. On a shared server, it adds the cluster's marker
-/// role as a member of the new role. The account is a member of the marker role, and so gets the new role's privileges.
+/// role as a member of the new role. The admin account is a member of the marker role, and so gets the new role's
+/// privileges.
 pub(crate) fn joined(server: &Server, options: &str) -> String {
     match server.mark_role() {
         Some(mark) => format!("{options} ROLE {mark}"),

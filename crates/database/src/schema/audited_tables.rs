@@ -52,8 +52,9 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
 /// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a pattern was removed
 /// from the list.
 ///
-/// The list describes the channel's newest version, so it may not fit an older schema. If `is_newest` is false, no
-/// mark is removed, and a pattern may match no table. If it is true, such a pattern is an error.
+/// The list describes the channel's newest version, so it may not fit an older schema. If `is_newest` is true, a
+/// pattern that matches no table is an error. If `is_newest` is false, such a pattern is accepted, and no mark is
+/// removed.
 pub async fn settle(
     server: &Server,
     session: &mut PgConnection,

@@ -12,7 +12,7 @@ use super::ledger::{self, Ledger, Versions};
 use crate::error::Error;
 use crate::identifiers::tenants_own;
 
-/// The migrations that a dump has.
+/// The migrations that are already applied in a dump.
 pub(crate) enum Found<'a> {
     /// The dump came from Reeve, and has a ledger of its own.
     Ledger(Ledger),
@@ -22,9 +22,9 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Determines which migrations the dump has. A version given in `order` takes precedence. Otherwise this function
-/// reads two tables of the dump: Reeve's ledger and the migration tool's history table. It changes nothing, and needs
-/// no other table's rows.
+/// Determines which migrations are already applied in the dump. A version given in `order` takes precedence. Otherwise
+/// this function reads two tables of the dump: Reeve's ledger and the migration tool's history table. The function
+/// changes nothing, and does not need the rows of any other table.
 pub(crate) async fn read<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,

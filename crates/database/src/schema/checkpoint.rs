@@ -1,4 +1,5 @@
-//! The table `_reeve.migration_progress`, which records the progress of a file that runs without a transaction.
+//! The table `_reeve.migration_progress`, which records the progress of a migration file that runs without a
+//! transaction.
 //!
 //! Such a file runs in units: single statements, or `BEGIN ... COMMIT` blocks. A unit that can run in a transaction
 //! commits together with its checkpoint. Any other unit is recorded as running before it starts.
@@ -99,7 +100,7 @@ impl Checkpoint {
         })
     }
 
-    /// Whether the database is between two versions.
+    /// Whether a version's file may have been partly applied, which leaves the database between two versions.
     pub fn is_half_applied(&self) -> bool {
         self.version > 0 && (self.has_effects || self.running == Running::Unknown)
     }
@@ -167,7 +168,8 @@ impl Checkpoint {
         format!("{}{before}", self.update())
     }
 
-    /// Drops the invalid indexes that an interrupted build left, and counts a build that did finish as done.
+    /// Drops any invalid indexes that an interrupted index build left behind. If the build had in fact finished,
+    /// records its unit as done.
     pub(super) async fn settle_indexes(&mut self, session: &mut PgConnection) -> sqlx::Result<()> {
         if !matches!(self.running, Running::CreateIndex | Running::Reindex) {
             return Ok(());

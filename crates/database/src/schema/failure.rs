@@ -15,8 +15,8 @@ use crate::server::capabilities::Capability;
 /// SQLSTATE classes for connections, resources and shutdowns. The file is not at fault in these errors, so they keep
 /// the general message of `Error::from`, which gives the remedy.
 const SERVER_CLASSES: [&str; 3] = ["08", "53", "57"];
-/// "Object in use" is normally transient. In a migration, the file's own transaction uses the object, so a retry would
-/// fail in the same way.
+/// The SQLSTATE for "object in use". This error is normally transient, but it is permanent in a migration. The file's
+/// own transaction is using the object, so a retry would fail in the same way.
 const IN_USE: &str = "55006";
 /// SQLSTATE classes in which DETAIL and HINT name objects. In other classes, these fields may list a row's values.
 const OBJECT_CLASSES: [&str; 6] = ["0A", "25", "2B", "3F", "42", "55"];
@@ -80,9 +80,9 @@ fn copy_row(context: &str) -> Option<usize> {
 
 /// The error's message, with unknown names redacted.
 ///
-/// At first, only the words in the file count as known. If anything is redacted, the names in the catalog are allowed
-/// too. The transaction is rolled back before the catalog is read, because the file may have created objects whose
-/// names contain row data.
+/// At first, only the words in the file count as known. If anything is redacted as a result, the message is built
+/// again, and the names in the catalog count as known too. The transaction is rolled back before the catalog is read,
+/// because the file may have created objects whose names contain row data.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);

@@ -1,7 +1,8 @@
 //! The table `_reeve.schema_migrations`, in which a tenant's database records the files applied to it.
 //!
-//! A version's row has the version's name and its number in the channel. Rows are matched by name, since a tenant may
-//! have changed its channel. Numbers may have gaps: an imported tenant can have a version and lack an earlier one.
+//! A version's row has the version's name and its number in the channel. Rows are matched to the channel's versions by
+//! name, because the tenant may have come from another channel that numbers them differently. The numbers may have
+//! gaps, because an imported tenant can have a version and lack an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +94,7 @@ impl Ledger {
         Ok(self.versions(versions)?.version() as usize)
     }
 
-    /// The applied versions, after checking that they are the channel's.
+    /// The applied versions, after checking that they match the channel's versions.
     pub fn versions(&self, versions: &[Migration]) -> Result<Versions, Error> {
         Ok(Versions(self.places(versions)?.into_keys().collect()))
     }
@@ -244,8 +245,8 @@ pub(super) fn remove(version: u32) -> String {
     )
 }
 
-/// SQL that sets a version's `applied_at` to the time when its file started. A file that runs in one transaction gets
-/// its start time anyway.
+/// SQL that sets a version's `applied_at` to the time when its file started. A file that runs in one transaction does
+/// not need this SQL, because `applied_at` defaults to the transaction's start time.
 pub(super) fn backdate(version: u32) -> String {
     format!(
         "UPDATE _reeve.schema_migrations SET applied_at = p.started_at FROM _reeve.migration_progress p \

@@ -1,4 +1,4 @@
-//! Applies one file to a database that is in use. Lock waits are short, and no statement takes effect twice.
+//! Applies one migration file to a database that is in use. Lock waits are short, and no statement takes effect twice.
 //!
 //! A file that fits into one transaction is retried as a whole. Any other file runs unit by unit, with a checkpoint
 //! after each unit. A unit is a single statement or a `BEGIN ... COMMIT` block.
@@ -105,7 +105,7 @@ impl LiveRunner<'_> {
     }
 
     /// Like [`LiveRunner::apply`], for a repeatable file in a database that is below the newest version. If the file
-    /// needs an object that does not exist yet, it is skipped, and the error is returned as `Some`.
+    /// needs an object that does not exist yet, the file is skipped, and the error is returned as `Some`.
     pub async fn apply_if_possible(&mut self, change: &Change<'_>) -> Result<Option<Error>, Error> {
         match self.apply(change).await {
             Err(error) if change.script().in_transaction && UNDEFINED.contains(&error.code()) => {
@@ -137,7 +137,8 @@ impl LiveRunner<'_> {
         let settings: Vec<&Statement> =
             done.flat_map(|unit| unit.statements).filter(|one| one.is_setting()).collect();
         for setting in settings {
-            // Repeating a transaction-local setting outside a transaction has no effect.
+            // Restore the settings that the committed units made. It is safe to repeat a transaction-local setting
+            // here, because such a setting has no effect outside a transaction.
             let repeated = self.runner.send(setting).await;
             if let Err(error) = repeated
                 && !self.runner.is_harmless(setting, &error)
@@ -148,7 +149,8 @@ impl LiveRunner<'_> {
         self.apply_units(change, checkpoint).await
     }
 
-    /// Records a file that ran without a transaction, or that an operator finished by hand.
+    /// Records a file as applied. Use this method for a file that ran without a transaction, or that an operator
+    /// finished by hand.
     pub async fn finish(&mut self, change: &Change<'_>, took: Duration) -> Result<(), Error> {
         loop {
             let began = Instant::now();
@@ -350,8 +352,8 @@ impl LiveRunner<'_> {
         self.locks.wait_after(error, began).await
     }
 
-    /// Switches `lock_timeout` between the short timeout and the total retry time, unless the file has set its own
-    /// timeout.
+    /// Sets `lock_timeout` to the total retry time if `is_long` is true, and back to the short timeout otherwise. Does
+    /// nothing if the file has set its own timeout.
     async fn wait_long(&mut self, is_long: bool) -> Result<(), Error> {
         let short = self.locks.limits.timeout.as_millis();
         let long = self.locks.limits.retry_for.as_millis().max(short);

@@ -15,7 +15,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The number of tries after which a blocking autovacuum is cancelled.
 const TRIES_BEFORE_CANCEL: u32 = 3;
 
-/// Cancels autovacuum. PostgreSQL itself cancels autovacuum only after it has blocked a session for
+/// Cancels autovacuum. PostgreSQL itself cancels an autovacuum worker only after the worker has blocked a session for
 /// `deadlock_timeout`. A migration never waits that long, because its lock timeout is shorter.
 const CANCEL_AUTOVACUUM: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
     WHERE datname = $1 AND backend_type = 'autovacuum worker' AND query NOT LIKE '%(to prevent wraparound)'";

@@ -45,7 +45,7 @@ pub struct Channel {
     pub drift_ignore: Vec<String>,
     /// `Some` if the migrations are program code rather than SQL files. The versions then hold no SQL.
     pub templates: Option<templates::Templates>,
-    /// The objects that each version builds, cached when a drift check needs them.
+    /// The objects that a database should have at each version. An entry is cached when a drift check first needs it.
     pub expected: Mutex<BTreeMap<u32, Arc<objects::Expected>>>,
 }
 
@@ -64,7 +64,8 @@ impl Channel {
         }
     }
 
-    /// Whether the channel's files may leave the application with different privileges than Reeve grants automatically.
+    /// Whether the channel's files may set the application's privileges themselves. The privileges may then differ
+    /// from the ones that Reeve grants automatically.
     pub fn states_privileges(&self) -> bool {
         let dumps = self.templates.iter().flat_map(templates::Templates::dumps);
         let files = self.versions.iter().chain(&self.repeatables).chain(&self.bootstrap).chain(dumps);
@@ -78,8 +79,8 @@ impl Channel {
             })
     }
 
-    /// Prepares the files to run. It puts Flyway's callbacks where they are due, and makes a file's `CREATE SCHEMA`
-    /// optional if the agent creates that schema first.
+    /// Prepares the files to run. Inserts Flyway's callbacks at the points where they must run. Also lets a file's
+    /// `CREATE SCHEMA` fail if the agent creates that schema first.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // Prepare the baseline like any other version.

@@ -66,8 +66,8 @@ impl Objects {
         self.unequal(expected).difference(ignored).filter_map(line).collect()
     }
 
-    /// The objects that match one of the patterns, and their children, such as a table's columns. A pattern may omit
-    /// the object's kind.
+    /// The objects that match one of the patterns. The children of a matching object, such as a table's columns, are
+    /// included. A pattern may omit the object's kind.
     pub fn matching(&self, patterns: &[String]) -> impl Iterator<Item = String> {
         let is_named = move |name: &String| {
             let name = name.replace('"', "");

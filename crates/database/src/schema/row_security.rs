@@ -5,8 +5,8 @@
 //! never gets `BYPASSRLS`, because its views and `SECURITY DEFINER` functions would then bypass policies for the
 //! application too.
 //!
-//! If the account cannot grant `BYPASSRLS`, `FORCE ROW LEVEL SECURITY` is turned off for that one statement, inside
-//! the file's transaction. Turning it off locks the tables until the transaction ends.
+//! If the admin account cannot grant `BYPASSRLS`, `FORCE ROW LEVEL SECURITY` is turned off for that one statement,
+//! inside the file's transaction. Turning it off locks the tables until the transaction ends.
 
 use reeve_schema::Statement;
 use sqlx::Row;
@@ -22,11 +22,12 @@ const CALLS: [&str; 3] = ["do", "call", "select"];
 const OTHER_READERS: [&str; 10] =
     ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
-/// Raises an error. It runs instead of a block that would force row-level security on a table and then write to that
-/// table. PostgreSQL's own error cannot be triggered in advance, because the table does not force row-level security
-/// yet.
+/// SQL that raises an error. The runner sends this SQL instead of a procedural block that would force row-level
+/// security on a table and then write to that table. The runner cannot trigger PostgreSQL's own row security error
+/// here, because the table does not force row-level security until the block runs.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
-/// Raises an error. It runs instead of a statement that needs `BYPASSRLS` if the migration role lacks that attribute.
+/// SQL that raises an error. If a statement needs `BYPASSRLS` and the migration role lacks that attribute, the runner
+/// sends this SQL instead of the statement.
 const REFUSE_BYPASS: &str = "DO $$ BEGIN RAISE feature_not_supported USING COLUMN = 'reeve_bypass'; END $$";
 const IS_FORCED: &str =
     "SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relforcerowsecurity)";
@@ -37,8 +38,8 @@ const FACTS: &str = include_str!("row_security.sql");
 pub(super) struct RowSecurity {
     /// Whether some table may force row-level security. `None`: not looked up yet.
     is_forced: Option<bool>,
-    /// The file's earlier statements that may have changed a setting. `None` in a new database, which has no customer
-    /// rows yet.
+    /// The file's earlier statements that may have changed a setting. They are tracked only in a database that is in
+    /// use. `None` in a new database, which has no customer rows yet.
     pub(super) earlier: Option<String>,
 }
 
@@ -171,8 +172,9 @@ impl Runner<'_> {
 
     async fn send_unforced(&mut self, statement: &Statement, in_transaction: bool) -> sqlx::Result<()> {
         let (facts, sql) = (self.facts(statement).await?, statement.sql.to_ascii_lowercase());
-        // Refuse where turning FORCE off is unsafe. Outside a transaction, other sessions would see the change. The
-        // owner's views and functions would bypass their policies too. A materialized view would store the hidden rows.
+        // Refuse the statement if turning FORCE off is unsafe. Outside a transaction, other sessions would see that
+        // FORCE is off. If the statement uses the owner's views or functions, they would bypass the policies too. If
+        // it fills a materialized view, the view would store rows that the policies hide.
         if !in_transaction
             || facts.table.is_none()
             || facts.table_as_owner.is_some()
@@ -223,7 +225,8 @@ impl Runner<'_> {
         );
         let row =
             sqlx::raw_sql(tenants_own(FACTS.replace("$texts", &texts))).fetch_one(&mut *self.session).await?;
-        // `ALTER` is exempt, because validating a constraint against more rows is harmless.
+        // An `ALTER` statement never counts as relying on a policy, because validating a constraint against more rows
+        // is harmless.
         let relies_on_policy = earlier.is_some() && row.try_get(1)? && !statement.has_verb(&["alter"]);
         Ok(Facts {
             may_bypass: row.try_get(0)? && !relies_on_policy,

@@ -19,8 +19,8 @@ use crate::identifiers::{Ident, RoleSuffix, tenants_own};
 use crate::server::Server;
 use crate::server::capabilities::Capability;
 
-/// SQLSTATEs that a statement raises only inside a transaction block. They mean that the statement cannot run in a
-/// transaction, tries to commit, uses a new enum value, or changes a table with pending trigger events.
+/// SQLSTATEs that a statement raises only inside a transaction block. In order, they mean: the statement cannot run in
+/// a transaction, it tries to commit, it uses a new enum value, or it changes a table with pending trigger events.
 pub(super) const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "55006"];
 /// The SQLSTATEs for an undefined table, column, function, type or schema.
 pub(super) const UNDEFINED: [&str; 5] = ["42P01", "42703", "42883", "42704", "3F000"];
@@ -105,8 +105,8 @@ impl<'a> Runner<'a> {
         self.execute_for(&migration.file, start).await?;
 
         let statements = &migration.up.statements;
-        // If the file uses savepoints, the runner sets none. Releasing the runner's savepoint would also release the
-        // file's savepoints.
+        // The runner normally wraps each statement in a savepoint. It does not do so if the file has savepoints of
+        // its own, because releasing the runner's savepoint would also release the file's savepoints.
         let has_savepoints = statements.iter().any(|one| starts_with(one, "SAVEPOINT"));
         for statement in statements {
             // SET TRANSACTION is refused inside a savepoint.
@@ -212,7 +212,7 @@ impl<'a> Runner<'a> {
         copy.finish().await.map(drop)
     }
 
-    /// Runs SQL whose failure is reported for the entire file, such as its commit.
+    /// Runs SQL on behalf of a file, such as the file's `COMMIT`. An error names the file, but no line in it.
     pub(super) async fn execute_for(&mut self, file: &File, sql: String) -> Result<(), Error> {
         match self.execute(sql).await {
             Ok(()) => Ok(()),

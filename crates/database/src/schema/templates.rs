@@ -1,5 +1,5 @@
 //! Reads a channel whose migrations are program code rather than SQL files. A new database in such a channel is loaded
-//! from a dump of the template, taken at the wanted version.
+//! from a dump of the channel's template database. The dump must have been taken at the wanted version.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub fn parse(
 }
 
 /// A channel for building an empty database at `version`. It has the same versions as `from`, and uses the dump of
-/// `version` as its baseline. `None` if the files of `from` can build the database.
+/// `version` as its baseline. `None` if no dump is needed, because the files of `from` can build the database.
 pub fn expand(from: &Channel, version: usize) -> Result<Option<Channel>, Error> {
     let Some(Templates(dumps)) = from.templates.as_ref().filter(|_| version > 0) else {
         return Ok(None);

@@ -46,12 +46,13 @@ impl<S> AdminPool<S> {
         }
     }
 
-    /// Takes the most recently used session, so that the others expire when fewer are needed.
+    /// Takes the most recently used session. When demand is low, the other sessions therefore stay idle and expire.
     fn take(&self) -> Option<S> {
         self.0.lock().pop().map(|(_, session)| session)
     }
 
-    /// Closes sessions that have been idle too long. Each uses one of the instance's connections.
+    /// Closes sessions that have been idle too long, because each session occupies one of the server's connection
+    /// slots.
     pub(crate) fn close_old(&self, now: Instant) {
         self.0.lock().retain(|(since, _)| now - *since < IDLE_TIMEOUT);
     }
@@ -101,8 +102,8 @@ impl Server {
         if database != SHARED {
             return;
         }
-        // Reset settings for the next user. `RESET ALL` also replaces the last statement that `pg_stat_activity`
-        // shows, which may contain a password verifier.
+        // Reset the settings for the next caller. This also hides the previous statement, which may contain a
+        // password verifier: `pg_stat_activity` shows `RESET ALL` in its place.
         let reset = tokio::time::timeout(RESPONSE_TIMEOUT, session.execute("RESET ALL")).await;
         if matches!(reset, Ok(Ok(_))) {
             self.admin_pool.add(session, Instant::now());

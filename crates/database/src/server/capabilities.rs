@@ -23,7 +23,7 @@ const LACKING: &str = "SELECT what FROM pg_roles, LATERAL (VALUES \
 /// Something that only some servers or accounts can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capability {
-    /// Use a role's privileges without being its member.
+    /// Use a role's privileges without being a member of that role.
     ActAsAnyRole,
     /// Grant and revoke privileges on PostgreSQL's own functions, languages and databases.
     BuiltInPrivileges,
@@ -39,7 +39,7 @@ pub enum Capability {
     ReadVerifiers,
     /// Open replication connections, and create and drop slots.
     Replication,
-    /// Give a role `session_replication_role`, under which triggers and foreign keys do not fire.
+    /// Set `session_replication_role` for a role, so that triggers and foreign key checks do not fire in its sessions.
     ReplicationRole,
     /// Lift `temp_file_limit`.
     TempFileLimit,
@@ -193,8 +193,8 @@ impl Capabilities {
         self.0[capability as usize]
     }
 
-    /// Fails unless the account has the capability. The error names the capability, and `what` as the feature that
-    /// needs it.
+    /// Fails unless the account has the capability. `what` is the feature that needs the capability. The error names
+    /// both.
     pub fn require(self, capability: Capability, what: impl fmt::Display) -> Result<(), Error> {
         match self.has(capability) {
             true => Ok(()),

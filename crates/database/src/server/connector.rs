@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 
 use super::settings::SessionSettings;
 
-/// The role for dumps, which can read every table and change nothing. It logs in over the socket, from the OS user of
-/// the agent or of PostgreSQL. A shared server has a dump login for each tenant instead.
+/// The role for dumps, which can read every table and change nothing. The role logs in over the Unix socket, from a
+/// process that runs as the agent's or PostgreSQL's OS user. A shared server has a dump login for each tenant instead.
 pub const DUMP_ROLE: &str = "ctl_dump";
 
 /// Everything that is needed to connect to one server. It has no `Debug`, because it may hold a password.
@@ -49,7 +49,7 @@ pub struct Programs {
 }
 
 impl Connector {
-    /// The password, if the role is the account and the transport needs one.
+    /// The admin account's password. `None` for any other role, or if the transport needs no password.
     pub(crate) fn password_of(&self, role: &str) -> Option<Zeroizing<String>> {
         match &self.transport {
             Transport::Tls { password, .. } if role == self.account => Some(password.clone()),
@@ -61,7 +61,7 @@ impl Connector {
         matches!(self.transport, Transport::Tls { .. })
     }
 
-    /// The options of a session. For a role other than the account, the caller adds the password.
+    /// The options of a session. For a role other than the admin account, the caller adds the password.
     pub(crate) fn options(&self, settings: SessionSettings, role: &str, database: &str) -> PgConnectOptions {
         let options = settings.connect_options().port(self.port);
         let options = options.username(role).database(database);

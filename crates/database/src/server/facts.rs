@@ -1,4 +1,4 @@
-//! Detects a server's version, its hosting provider and the account's capabilities.
+//! Detects a server's version, its hosting provider and the admin account's capabilities.
 
 use sqlx::PgConnection;
 
@@ -8,8 +8,8 @@ use super::connector::Connector;
 use super::settings::SessionSettings;
 use crate::error::Error;
 
-/// Each provider is recognised by its administrator role. Aurora has the same role as RDS, and is recognised by a
-/// function.
+/// Each provider is recognised by its administrator role. Aurora has the same role as RDS, so the query also looks for
+/// the function `aurora_version`.
 const FACTS: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     CASE WHEN to_regrole('rds_superuser') IS NOT NULL \
             THEN CASE WHEN to_regproc('aurora_version') IS NULL THEN 'rds' ELSE 'aurora' END \

@@ -24,8 +24,9 @@ pub(crate) enum Holder {
     /// This process has never requested the lock.
     #[default]
     Unknown,
-    /// The session `pid` holds the lock. That session also holds an advisory lock on the random `token`. The token
-    /// identifies the session after a failover, when another server may have a process with the same pid.
+    /// The session `pid` holds the group's lock. That session also holds a second advisory lock, on the random
+    /// `token`. The pid alone does not identify the session, because after a failover the new server may have a
+    /// process with the same pid.
     Session {
         pid: i32,
         token: i32,

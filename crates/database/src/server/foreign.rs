@@ -1,4 +1,4 @@
-//! Opens a byte stream to a server that Reeve does not manage, as sqlx would with the same options.
+//! Opens a byte stream to a server that Reeve does not manage. The connection options have the same effect as in sqlx.
 
 use std::io;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ pub fn password(options: &PgConnectOptions) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(password.into_owned()))
 }
 
-/// The options with a dummy host and user, for conversion to a URL. sqlx exposes some options only through a URL, and
-/// panics if the real host or user is not valid in a URL.
+/// Returns the options with a dummy host and user, so that they can be converted to a URL. sqlx exposes some options
+/// only through that URL. The conversion panics if the host or user is not valid in a URL.
 fn printable(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().host("host").username("user")
 }

@@ -182,13 +182,13 @@ impl Server {
         SessionSettings::admin(self.connector().major, self.capabilities())
     }
 
-    /// The cached names from the server's catalogs. Messages and records may show these names.
+    /// The cached names from the server's catalogs. These names need not be redacted in messages and records.
     pub fn names(&self) -> &Names {
         &self.names
     }
 
-    /// Holds one admin session outside the pool. That session stays usable when new logins fail. It is closed when the
-    /// server begins to stop, because a smart shutdown would wait for it.
+    /// Storage for one admin session that is kept outside the pool, and that stays usable when new logins fail. The
+    /// session is closed when the server begins to stop, because a smart shutdown would wait for the session to end.
     pub fn reserved_session(&self) -> &Mutex<Option<PgConnection>> {
         &self.reserved
     }
@@ -234,8 +234,8 @@ impl Server {
         self.open_with(database, self.admin_settings()).await
     }
 
-    /// An admin session that keeps the server's own `default_transaction_read_only`, and so is read-only whenever
-    /// clients' sessions are.
+    /// Opens an admin session that does not override the server's `default_transaction_read_only`. The session is
+    /// therefore read-only whenever clients' sessions are read-only.
     pub async fn control_as_configured(&self) -> Result<PgConnection, Error> {
         let own = self.admin_settings().without("default_transaction_read_only");
         Ok(self.open_with("postgres", own).await?)
@@ -273,8 +273,8 @@ impl Server {
         if opened.is_ok() || !self.admin_pool.close_all() {
             return opened;
         }
-        // The login failed, so the idle sessions were closed above: each held a connection slot, and would delay a
-        // smart shutdown. Wait for them to exit, and try again.
+        // The login failed, and `close_all` above has closed the pool's idle sessions. Each of them held a connection
+        // slot, and would also have delayed a smart shutdown. Wait for those sessions to exit, and try again.
         tokio::time::sleep(SLOT_FREE_AFTER).await;
         connect(&options).await
     }
@@ -364,8 +364,8 @@ impl Server {
 
     async fn run_script(&self, session: &mut PgConnection, script: String) -> Result<(), Error> {
         self.refuse_foreign(session, &script).await?;
-        // Send the SQL that turns logging off in a separate message. PostgreSQL logs a whole message before running any
-        // of it.
+        // If the script sets a password, first turn statement logging off. That needs a separate message, because
+        // PostgreSQL logs an entire message before running any of it.
         if self.capabilities().has(Capability::LogSettings)
             && let Some(announcement) = marks::announcement(&script)
         {
@@ -387,9 +387,9 @@ pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
 
 /// Runs a login future, but lets it yield to other tasks only every [`POLLS_PER_TURN`] polls.
 ///
-/// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. In an agent that is
-/// short of CPU time, every login would time out. The future must still yield sometimes, so that the timeout can end a
-/// login whose verifier has a huge number of iterations.
+/// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. Without this
+/// function, every login would time out in an agent that is short of CPU time. The future must still yield sometimes,
+/// so that the timeout can end a login whose verifier has a huge number of iterations.
 async fn yielding_rarely<T>(login: impl Future<Output = T>) -> T {
     let mut login = Box::pin(login);
     poll_fn(|context| {

@@ -1,8 +1,8 @@
 //! The settings of every session that the agent or one of its tools opens.
 //!
 //! The settings of a group, a database or a role are meant for applications, so Reeve overrides them in the startup
-//! packet. Settings in that packet take precedence over all three, apply before the first statement, and survive `RESET
-//! ALL`.
+//! packet. Settings in that packet take precedence over group, database and role settings. They apply before the first
+//! statement, and survive `RESET ALL`.
 
 use std::fmt::Write;
 
@@ -67,8 +67,8 @@ const OWN_SQL: [(&str, &str); 25] = [
     ("from_collapse_limit", "8"),
 ];
 
-/// The settings for a WAL receiver, which runs no SQL and so needs only a few. Keep this text short: it goes into
-/// `primary_conninfo`, which PostgreSQL truncates after 1024 bytes.
+/// The settings for a WAL receiver. A WAL receiver runs no SQL, so it needs only a few settings. Keep this text short,
+/// because it goes into `primary_conninfo`, which PostgreSQL truncates after 1024 bytes.
 pub const OF_WAL_RECEIVER: &str = "-c idle_session_timeout=0 -c tcp_keepalives_idle=0 \
     -c tcp_keepalives_interval=0 -c tcp_keepalives_count=0";
 
@@ -98,8 +98,8 @@ impl SessionSettings {
         SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 
-    /// For Reeve's own SQL as any other role. Such a role cannot lift `temp_file_limit`, so `work_mem` is raised to
-    /// sort in memory.
+    /// For Reeve's own SQL as a role other than the admin account. Such a role cannot lift `temp_file_limit`.
+    /// `work_mem` is raised instead, so that sorts run in memory and need no temporary files.
     pub fn unprivileged(major: u32) -> SessionSettings {
         let own = [("work_mem", "64MB"), ("local_preload_libraries", "")];
         SessionSettings::common(major).with(OWN_SQL).with(own)

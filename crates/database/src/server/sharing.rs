@@ -1,9 +1,11 @@
 //! Distinguishes Reeve's databases and roles from all others on a shared server.
 //!
-//! A database belongs to this cluster if the cluster's owner role owns it. A role belongs to this cluster if the
-//! cluster's marker role (the mark, which cannot log in) is a member of it. The owner and the membership are set by the
-//! statement that creates the object, and no tenant can change them. The admin account is a member of the mark, and so
-//! has the privileges of all of the cluster's roles.
+//! Each Reeve cluster has an owner role and a marker role (`mark` in the code). The marker role cannot log in. A
+//! database belongs to this cluster if the owner role owns the database. A role belongs to this cluster if the marker
+//! role is a member of that role. The owner and the membership are set by the statement that creates the object, and
+//! no tenant can change them.
+//!
+//! The admin account is a member of the marker role, and so has the privileges of all of the cluster's roles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -126,7 +128,7 @@ impl Server {
         self.sharing().map_or(CANARY, |sharing| &sharing.canary)
     }
 
-    /// The roles that Reeve creates for itself. The account is not one of them.
+    /// The roles that Reeve creates for itself. The admin account is not one of them.
     pub fn control_roles(&self) -> Vec<String> {
         match self.sharing() {
             Some(sharing) => vec![sharing.owner.clone(), sharing.mark.clone()],

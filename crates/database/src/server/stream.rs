@@ -1,4 +1,5 @@
-//! Opens a byte stream to a server, for the replication protocol, which sqlx does not speak.
+//! Opens a raw byte stream to a server. The replication protocol needs such a stream, because sqlx does not support
+//! that protocol.
 
 use std::io;
 use std::path::Path;
@@ -45,7 +46,7 @@ pub async fn open_tls(host: &str, port: u16, tls: TlsConnector) -> io::Result<Bo
     Ok(Box::new(tls.connect(name, socket).await?))
 }
 
-/// Asks the server for TLS. If it agrees, the handshake must follow.
+/// Asks the server for TLS. If the server agrees, the caller must start the TLS handshake next.
 pub(super) async fn offers_tls(socket: &mut TcpStream) -> io::Result<bool> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);

@@ -1,4 +1,5 @@
-//! Names a statement's command. The name is made of known keywords only, so it can hold no data.
+//! Determines the name of a statement's command, such as "DROP TABLE". The name is made of known keywords only, so it
+//! cannot reveal any data.
 
 const VERBS: &str = "abort alter analyse analyze begin call checkpoint close cluster comment commit copy create \
     deallocate declare delete discard do drop end execute explain fetch grant import insert listen load lock merge \
@@ -97,8 +98,8 @@ impl Changes {
         self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."].into_iter().any(is);
     }
 
-    /// If a WITH or EXPLAIN ANALYZE command changes rows, names the command after its first change, such as "DELETE".
-    /// Returns the other changes.
+    /// If a WITH or EXPLAIN ANALYZE statement contains commands that change rows, the first such command becomes
+    /// `command.action`, for example "DELETE". Returns the remaining commands that change rows.
     pub(super) fn apply(self, command: &mut Command, words: &[String]) -> Vec<String> {
         let is_analyzed = words.iter().any(|word| word == "analyze" || word == "analyse");
         let runs_them = match words.first().map_or("", String::as_str) {

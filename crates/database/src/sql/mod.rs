@@ -1,8 +1,8 @@
 //! Splits SQL into statements, replaces their literals and unknown names by `?`, and removes comments.
 //!
 //! PostgreSQL's log does not show a session's `standard_conforming_strings`, which decides whether `\'` ends a string.
-//! So text that contains `\'` is parsed with both values. A token is kept only if it is outside literals and comments
-//! in both cases.
+//! So text that contains `\'` is parsed twice, with the setting on and off. A token is kept only if it is outside
+//! literals and comments in both cases.
 
 pub mod command;
 
@@ -44,8 +44,9 @@ pub struct Statement {
 /// Whether a keyword or a name, with its quotes if it has any, may be shown.
 type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
-/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text. In that case, a value of
-/// `standard_conforming_strings` that would leave a quote open is ruled out.
+/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text, so every quote in it is
+/// closed. In that case, this function rules out a value of `standard_conforming_strings` that would leave a quote
+/// open.
 pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
         |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unterminated);

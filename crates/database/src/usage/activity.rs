@@ -1,4 +1,5 @@
-//! Lists one tenant's sessions, slowest statements and largest tables, and signals one of its sessions.
+//! Lists one tenant's sessions, slowest statements and largest tables. Also cancels a statement or terminates a
+//! session.
 
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ const SIGNAL: &str = "
         AND ($5::bigint IS NULL OR (extract(epoch FROM backend_start) * 1000000)::bigint = $5)";
 
 /// A regular expression that matches the tenant's two service logins and its personal logins. The migration role is
-/// excluded, because the operation would just retry a cancelled migration.
+/// excluded, because a cancelled migration would just be retried by the operation that runs it.
 fn cancellable_roles(tenant: &TenantId) -> String {
     format!("^{tenant}_(a|b|r[ow][0-9a-f]+)$")
 }
@@ -140,7 +141,7 @@ async fn statements(
         }
         server.in_one_transaction("postgres", &CREATE_VIEW.map(str::to_owned)).await?;
     }
-    // PostgreSQL has quoted the schema's name.
+    // `IS_READY` returns the schema's name already quoted, so it is safe to put into the SQL.
     let query = STATEMENTS.replace("{schema}", schema.as_deref().unwrap_or("public"));
     let rows: Vec<(String, i64, f64, f64, i64)> =
         sqlx::query_as(sqlx::AssertSqlSafe(query)).bind(tenant.as_str()).fetch_all(server).await?;

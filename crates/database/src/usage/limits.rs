@@ -15,8 +15,7 @@ use crate::server::capabilities::Capability;
 const PREFIX: &str = "quota_";
 const BLOCK: &str = include_str!("block_growth.sql");
 /// Lets the database grow again, by replacing the trigger function with one that does nothing. This locks no table, so
-/// no reader has to be waited for or terminated.
-/// The caller appends the account's name.
+/// the agent does not have to wait for readers or terminate them. The caller appends the admin account's name.
 const ALLOW: &str = "CREATE OR REPLACE FUNCTION _reeve_agent.quota_refuse_growth() RETURNS trigger \
     LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
     ALTER FUNCTION _reeve_agent.quota_refuse_growth() OWNER TO ";
@@ -73,8 +72,9 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server.in_one_transaction(database, &[define_function(&allow)]).await {
-                // The tenant has its own schema named `_reeve_agent`. This release needs that schema to block growth,
-                // so only release 0.2 can have blocked the database.
+                // The tenant has created a schema named `_reeve_agent`. This release cannot block growth while that
+                // name is taken. So any block comes from release 0.2, and it is enough to drop that release's trigger
+                // function.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
                     return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }

@@ -34,8 +34,8 @@ pub struct Database {
     /// The OID changes when a restore replaces the database.
     pub oid: u64,
     pub counters: Counters,
-    /// The connection limit of each login. 0 if the two logins' limits differ, or if the database's limit does not fit
-    /// them.
+    /// The connection limit of each login. 0 if the two logins' limits differ, or if the database's limit is not the
+    /// sum of those limits plus five.
     pub connection_limit: u32,
 }
 
@@ -107,8 +107,9 @@ fn rates(before: Option<&(Instant, Database)>, now: Instant, database: &mut Data
         return Load::default();
     };
     let (before, counters) = (before.counters, &mut database.counters);
-    // Never let a counter decrease. A statement that has just ended is briefly neither running nor counted, and
-    // Prometheus would read that dip as a counter reset.
+    // Never let a counter decrease, because Prometheus would read a decrease as a counter reset. The measured value
+    // can dip when a statement ends: for a moment, the statement is no longer running but is not yet in PostgreSQL's
+    // statistics.
     counters.query_ms = counters.query_ms.max(before.query_ms);
     counters.read_bytes = counters.read_bytes.max(before.read_bytes);
     let rate = |is: u64, was: u64| is.saturating_sub(was) as f64 / (now - *at).as_secs_f64();

@@ -65,8 +65,8 @@ impl Sizes {
 
 /// How long to wait after a measurement before measuring the database again.
 fn pause(then: &Database, now: &Database, load: &Load, has_quota: bool) -> Duration {
-    // An open transaction counts as writing, because the counters do not include its writes yet. A database whose
-    // growth is blocked is measured every round, because vacuum can shrink it without writing rows.
+    // Assume that an open transaction is writing, because the counters would not include its writes yet. A database
+    // whose growth is blocked is measured every round, because vacuum can shrink it without changing `rows_written`.
     let is_written = now.counters.rows_written != then.counters.rows_written || load.oldest_transaction_s > 0;
     let is_used = is_written || now.counters.transactions != then.counters.transactions;
     if load.growth_blocked || (has_quota && is_written) {

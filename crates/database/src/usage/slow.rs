@@ -12,8 +12,8 @@ use crate::server::Server;
 
 /// Selects the statements of tenants' services that have been running for at least `$1` milliseconds.
 ///
-/// Idle sessions are left out, although they show their last statement. That statement's duration cannot be computed
-/// from `state_change`, because a driver's ping also updates that column.
+/// Idle sessions still show their last statement, but they are left out because that statement's duration is unknown.
+/// `state_change` does not show when the statement ended, because a driver's ping also updates that column.
 const RUNNING: &str = "
     SELECT datname::text, pid, (extract(epoch FROM query_start) * 1000000)::bigint,
         (extract(epoch FROM now() - query_start) * 1000)::bigint, coalesce(wait_event_type = 'Lock', false),
@@ -35,7 +35,8 @@ pub struct Run {
     pub text: String,
 }
 
-/// The pause between two samples. A statement is always found if it exceeds the threshold by more than this pause.
+/// The pause between two samples. A statement is always found if its duration exceeds the threshold by more than this
+/// pause.
 pub fn sample_interval(threshold_ms: u32) -> Duration {
     Duration::from_millis(u64::from(threshold_ms / 4).clamp(100, 1_000))
 }

@@ -11,13 +11,13 @@ use crate::error::Error;
 const TABLES: &str = include_str!("tables.sql");
 /// Short timeouts, because a table may become locked after the query has checked for locks.
 const LIMITS: &str = "SET lock_timeout = '50ms'; SET statement_timeout = '800ms'";
-/// The total time for measuring the exact sizes and, if that fails, reading estimates. It is short because the tables
-/// must not delay the list of sessions, which is in the same response and matters more.
+/// The total time for measuring the exact sizes and, if that fails, reading estimates. The timeout is short because
+/// the same response also lists the tenant's sessions. That list matters more, and must not be delayed.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 pub(super) const CATALOG_TIMED_OUT: &str = "the database's catalog was not read in time";
 
-/// Lists the largest tables. `session` is an admin session in the tenant's database, or the reason why it could not be
-/// opened.
+/// Lists the largest tables. `session` is an admin session in the tenant's database, or the reason why no session
+/// could be opened.
 pub(super) async fn largest(session: Result<PgConnection, String>) -> LargestTables {
     let listed = async {
         let listed = tokio::time::timeout(TIMEOUT, list(session?)).await;

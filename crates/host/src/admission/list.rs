@@ -11,8 +11,8 @@ use reeve_proto::v1::GetAdmissionRequest;
 
 use crate::hba::access::{Allowlists, Blocked};
 
-/// The timeout for all attempts together. The client abandons an attempt on an unresponsive node much sooner, and
-/// gives the next attempt more time.
+/// The timeout for all attempts together. Each attempt has a much shorter timeout of its own. If a registry node does
+/// not respond within that time, the client tries again and allows more time.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The registry's response to `GetAdmission`.

@@ -57,8 +57,9 @@ impl Applied {
 }
 
 impl Admission {
-    /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, so they never call a registry
-    /// that does not support `GetAdmission`.
+    /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, which happens after a
+    /// successful `SyncReplication` call. A registry that is too old for `GetAdmission` does not support
+    /// `SyncReplication` either, so the tasks never call such a registry.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));
@@ -144,8 +145,8 @@ async fn is_enforced(host: &Host) -> bool {
 
 async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
     let mut list = list::fetch(api).await?;
-    // While a step is changing a tenant's allowlist, keep the tenant's current rules. The step may still refuse the
-    // change, and sessions that the new rules had ended could not be brought back.
+    // While a step is changing a tenant's allowlist, keep the tenant's current rules. Applying the new rules now
+    // could end sessions. If the step then refused the change, those sessions could not be brought back.
     for id in list.changing {
         if let Some(kept) = host.hba().allowlist_of(&id) {
             list.allowlists.insert(id, kept);

@@ -1,7 +1,8 @@
 //! Ends sessions that would no longer be admitted.
 //!
-//! On a primary, the sweeper ends only the sessions of blocked tenants. In all other cases, the step that makes a
-//! change also ends the affected sessions. A standby runs no steps, so there the sweeper also ends a session if:
+//! On a primary, the sweeper ends only the sessions of blocked tenants. Any other change there is made by a step, and
+//! that step ends the affected sessions itself. A standby runs no steps, so on a standby the sweeper also ends a
+//! session if:
 //!
 //! - its address is no longer allowed,
 //! - its database was dropped or replaced, or

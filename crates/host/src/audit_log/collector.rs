@@ -1,8 +1,8 @@
 //! Reads PostgreSQL's log, and spools its audit records as hash-chained segments.
 //!
 //! The collector writes the segments first, and then replaces the state file. That file holds both the head of the
-//! chain and the position in the log. So after a crash, each line either has its records in the chain or is read
-//! again.
+//! chain and the position in the log, so the two always advance together. After a crash, each log line therefore
+//! either has its records in the chain or is read again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,8 @@ use crate::installation::settings::HostSettings;
 
 const STATE_FILE: &str = "state.json";
 const KEY_FILE: &str = "session-marks";
-/// How often the position is saved while the lines produce no records. Such lines are cheap to reread after a crash.
+/// How often the position in the log is saved while the log lines produce no audit records. Such lines are cheap to
+/// reread after a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 const SEGMENT_BYTES: usize = 256 << 10;
 
@@ -163,7 +164,7 @@ impl Collector {
         self.spool.clone()
     }
 
-    /// Reads new lines and spools their records. Blocks. Returns whether more lines are waiting.
+    /// Reads new lines and spools their records. This call blocks the thread. Returns whether more lines are waiting.
     pub fn round(&mut self, installation: &Installation, server: &Server, auditing: &Auditing) -> bool {
         let current = fs::read_to_string(installation.settings().data_dir.join("current_logfiles"));
         self.round_in(
@@ -218,8 +219,8 @@ impl Collector {
             }
             batch = read?;
         }
-        // The agent learns a login's owner before the login can appear in the log. So copying the owners after
-        // reading the lines gives an owner for every login in those lines.
+        // Copy the owners only after reading the lines. The agent learns who owns a login before that login can
+        // appear in the log, so the copy then has an owner for every login in those lines.
         let (owners, reported) = {
             let shared = auditing.shared.lock();
             let mut owners = shared.owners.clone().unwrap_or_default();

@@ -14,12 +14,12 @@ use crate::installation::logs::is_log_name;
 /// How many bytes one call of `Cursor::advance` reads. The call exceeds this limit to finish its last line.
 const ROUND_BYTES: u64 = 2 << 20;
 pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
-/// How many bytes are kept of a line that exceeds `LINE_BYTES_MAX`.
+/// If a line exceeds `LINE_BYTES_MAX`, only this many bytes from its start are kept.
 const START_BYTES: usize = 4_096;
 const TAIL_BYTES: u64 = 256;
 
-/// How far each log file has been read. A single position for all files would not work: their names are timestamps, so
-/// after the clock is set back, a new file sorts before older files.
+/// How far each log file has been read. A single position for all files would require that new files always sort last.
+/// But the file names are timestamps, so after the clock is set back, a new file sorts before older files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor(BTreeMap<String, Position>);
 

@@ -26,7 +26,8 @@ const AVAILABLE: &str = "
 const SET_ASIDE: &str = include_str!("set_aside.sql");
 const PUT_BACK: &str = include_str!("put_back.sql");
 
-/// The extensions that the agent created in advance, so that they already exist when the files' own statements run.
+/// The extensions that the agent created in advance. They already exist when the migration files' `CREATE EXTENSION`
+/// statements run.
 #[derive(Default)]
 pub struct Created {
     extensions: BTreeSet<String>,
@@ -163,8 +164,9 @@ async fn create(
     statements.extend([SET_ASIDE.replace("$schema", &literal(schema)), create, PUT_BACK.to_owned()]);
     // Several statements in one message are one transaction.
     let created = sqlx::raw_sql(sqlx::AssertSqlSafe(statements.join(";\n"))).execute(session).await;
-    // The statements run even if the account is not a superuser, because some providers let such an account create
-    // these extensions. If they fail, the error message explains that a superuser may be needed.
+    // The statements are tried even if the admin account is not a superuser, because some providers let such an
+    // account create these extensions. If the statements fail, the error message explains that a superuser may be
+    // needed.
     let what = match server.capabilities().has(Capability::UntrustedExtensions) {
         true => what,
         false => {
@@ -176,7 +178,8 @@ async fn create(
     created.map(drop).map_err(|error| describe(error).of(what))
 }
 
-/// An extension's script reads none of the tenant's rows, so all of PostgreSQL's message is safe to show.
+/// Converts the error without redacting PostgreSQL's message. The message is safe to show, because an extension's
+/// script reads none of the tenant's rows.
 fn describe(error: sqlx::Error) -> Error {
     let message = error.as_database_error().map(|error| error.message().replace(char::is_control, " "));
     match (Error::from(error), message) {

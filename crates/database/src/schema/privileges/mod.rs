@@ -1,8 +1,10 @@
 //! Grants the tenant's logins their privileges on the objects that migrations create.
 //!
-//! The privileges come from default privileges, which apply only when an object is created. So whatever a file revokes
-//! stays revoked. The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is
-//! included in every backup.
+//! The logins get their privileges through `ALTER DEFAULT PRIVILEGES`, which takes effect only when an object is
+//! created. So if a migration file revokes a privilege afterwards, the privilege stays revoked.
+//!
+//! The comment on the schema `_reeve` holds the channel's current privilege options as JSON, and is included in every
+//! backup.
 
 pub(crate) mod reader;
 
@@ -80,7 +82,7 @@ pub async fn prepare(
         .await
 }
 
-/// Creates the tenant's reader role, which read-only logins use, so that grants and policies can name it.
+/// Creates the tenant's reader role, so that grants and policies can name it. Read-only logins use this role.
 pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     let create = create_if_missing(Ident::reader(tenant).as_str(), &joined(server, "NOLOGIN"));
     if !server.is_shared() {
@@ -163,7 +165,7 @@ pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String
     Ok(statements.iter().map(block).collect())
 }
 
-/// Checks in the catalogs that `login` has its privileges. A privilege may be missing only because a migration file
+/// Checks in the catalogs that `login` has its privileges. A missing privilege is accepted only if a migration file
 /// revoked it or did not grant it.
 pub async fn verify(server: &Server, tenant: &TenantId, login: &Ident, setup: &Setup) -> Result<(), Error> {
     let mut session = server.control(tenant.as_str()).await?;

@@ -4,7 +4,8 @@
 //! propose ─► (leader) log ─► fdatasync on a majority ─► apply ─► State ─► published ─► sink, responses
 //! read ────► freshness, or one ReadIndex round for all waiting readers ──────► a view of State
 //! ```
-//! The log is stored by `raft-log`, the State is held in memory, and snapshots use Reeve's own file format.
+//! The `raft-log` crate stores the log. The replicated `State` is held in memory, and snapshots use Reeve's own file
+//! format.
 
 pub mod damage;
 mod data_dir;
@@ -105,9 +106,9 @@ pub enum Unavailable {
 
 /// A handle to one node's Raft instance. Cheap to clone.
 ///
-/// The fields are behind a trait object to save compile time. The compiler proves that a future is `Send` by visiting
-/// every type that the future holds, and a trait object ends that search. For the same reason, the most used methods
-/// return boxed futures.
+/// The fields are behind a trait object to save compile time. To prove that a future is `Send`, the compiler visits
+/// every type that the future holds, but it does not look inside a trait object. For the same reason, the most
+/// frequently used methods return boxed futures.
 #[derive(Clone)]
 pub struct Consensus(Handle);
 
@@ -153,7 +154,7 @@ struct Inner {
     _folder: data_dir::DataDirLock,
 }
 
-/// Saves the durable watermark.
+/// Saves the durable watermark, the file that records how far the log has been flushed.
 type SaveWatermarkFn = Arc<dyn Fn() -> std::io::Result<()> + Send + Sync>;
 /// Returns how long the current log flush has been running.
 type FlushAgeFn = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
@@ -173,7 +174,7 @@ struct OpenedStorage<L> {
     best: io::Result<LoadedSnapshot>,
 }
 
-/// A data directory that has been locked and read, before a node runs on it.
+/// A data directory that has been locked and read. Pass it to `Consensus::open` to start the node.
 pub struct LoadedDataDir(OpenedStorage<log::LogStore>);
 
 /// A snapshot is taken at least this often, even if the log is short.
@@ -185,8 +186,8 @@ const SNAPSHOT_AGAIN: Duration = Duration::from_secs(5);
 impl Consensus {
     /// Creates a node's data directory before the node's first start.
     ///
-    /// A later start never creates the directory. A node that has lost its directory has also lost the record of its
-    /// votes, and must not vote again.
+    /// On later starts, a missing directory is never recreated. A node that has lost its directory has also lost the
+    /// record of its votes, and must not vote again.
     pub fn make_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         data_dir::make(data_dir, cluster, node_id)
     }
@@ -200,7 +201,7 @@ impl Consensus {
         DataDirLock::take(data_dir, cluster, node_id).map(drop)
     }
 
-    /// Locks a data directory without checking its owner. Dropping the result releases the lock.
+    /// Locks a data directory without checking which node it belongs to. Dropping the result releases the lock.
     pub fn lock_folder(data_dir: &std::path::Path) -> std::io::Result<DataDirLock> {
         DataDirLock::lock(data_dir)
     }
@@ -388,7 +389,8 @@ impl Consensus {
         })
     }
 
-    /// Publishes leadership from openraft's metrics, and ends the process if openraft stops unexpectedly.
+    /// Watches openraft's metrics and publishes the current `Leadership`.
+    /// Ends the process if openraft stops unexpectedly.
     async fn follow(self, lead: watch::Sender<Leadership>) {
         let mut metrics = self.0.raft.metrics();
         loop {

@@ -1,4 +1,4 @@
-//! Injected bugs, which show that the tests can fail. A normal build contains none of them.
+//! Bugs that can be injected on purpose, to prove that the tests detect them. A normal build contains none of them.
 //!
 //! With the feature `mutants`, `REEVE_MUTANT` names the bug that a process injects.
 
@@ -9,7 +9,7 @@ pub enum Mutant {
     AnswerBeforeFlush,
     /// A linearizable read skips the ReadIndex round.
     ReadWithoutIndex,
-    /// A leader treats itself and any node that requests a read index as a quorum.
+    /// When a node requests a read index, the leader assumes without checking that the two of them form a quorum.
     BelieveWitness,
     /// Recovery applies only the entries that the surviving node knew to be committed.
     RecoverCommittedOnly,
@@ -17,7 +17,7 @@ pub enum Mutant {
     RestoreWithoutLeap,
     /// Applying an entry makes the State diverge.
     StrayState,
-    /// A vote is given before it was flushed.
+    /// A node grants a vote before it has flushed the vote to disk.
     ForgetVote,
     /// A retried request is executed again.
     ForgetRequest,
@@ -33,7 +33,7 @@ pub enum Mutant {
     ArchiveBehind,
     /// An archive counts as complete before the records that it fetched are flushed.
     WholeBeforeFlush,
-    /// An archive saves its list of known records before it writes their index pages.
+    /// An archive saves the list of records that it holds before it has written the index pages for those records.
     KnownBeforePages,
     /// An archive sync that failed on a full disk is retried.
     SyncAgain,
@@ -57,14 +57,14 @@ pub enum Mutant {
     OverwriteMark,
     /// A leader timestamps entries with its own clock, instead of the median of the voters' clocks.
     OwnClock,
-    /// A request is refused although an earlier attempt of it is in the log.
+    /// A retried request is refused although an earlier attempt is already in the log.
     RefuseBlindly,
     /// Each API call blocks its thread for a while.
     HeavyCalls,
     /// A node that installs a snapshot keeps uncommitted entries that have a later term or leader than the snapshot's
     /// last entry.
     KeepLaterTail,
-    /// A replication stream's timeout runs from the last response, even if no request was pending then.
+    /// A replication stream measures its timeout from the last response, even if the stream has been idle since then.
     SilenceFromAnswer,
     /// A node that was removed from State cannot be elected, although its vote is still needed.
     DenyByRoll,
@@ -129,8 +129,8 @@ impl Mutant {
     }
 }
 
-/// Fails if a mutant is requested but this build has no mutants. The test would otherwise pass without testing
-/// anything.
+/// Fails if a mutant is requested but this build has no mutants. The test that requested the mutant would otherwise
+/// run without the bug, and prove nothing.
 pub fn check(requested: Option<&str>) -> Result<(), String> {
     match requested {
         Some(name) if cfg!(not(feature = "mutants")) => Err(format!(

@@ -67,7 +67,8 @@ fn unfit(version: u32) -> String {
 pub const NEXT: &str =
     "install the program that the other nodes run and restart this node; it resumes where it stopped";
 
-/// Imitates a future release, which encodes the creation of a region named `next-*` as a new command.
+/// Imitates a future release that has a command unknown to this release.
+/// When the build pretends to be newer, it proposes that command in order to create a region named `next-*`.
 #[cfg(feature = "mutants")]
 pub fn rehearsed(command: reeve_domain::Command) -> reeve_domain::Command {
     use reeve_domain::Command;

@@ -19,7 +19,7 @@ pub struct Settings {
     /// How many entries stay in the log although a snapshot covers them. They let a node that was briefly absent catch
     /// up without a snapshot.
     pub trailing_entries: u64,
-    /// How often the nodes compare their States.
+    /// How often the nodes compare hashes of their replicated `State`, to detect divergence.
     pub compare_every: Duration,
     pub disk: DiskSettings,
 }
@@ -50,7 +50,7 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, openraft::ConfigErro
         enable_pre_vote: Some(true),
         // Without this probe, a former leader that can still reach one node would keep its lease forever.
         quorum_loss_probe_interval: Some(2 * election_max_ms),
-        // Stagger the snapshots by node id, because nodes may share a disk.
+        // Stagger the snapshots by node id, so that nodes that share a disk do not all write a snapshot at once.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(
             settings.snapshot_entries + settings.node_id % 5 * settings.snapshot_entries / 20,
         ),

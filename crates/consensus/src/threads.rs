@@ -18,9 +18,10 @@ use tokio::sync::oneshot;
 
 /// The nice value of background threads. On a busy CPU, such a thread gets about a tenth of a normal thread's time.
 const NICE: i32 = 10;
-/// How long an exiting node waits for blocking tasks. The limit is needed because a DNS lookup of a peer that is gone
-/// can block for 10 s or more, and simply dropping the runtime would wait for that lookup. Abandoning the tasks is
-/// safe, because every write to disk can be interrupted safely.
+/// How long an exiting node waits for blocking tasks.
+///
+/// A DNS lookup for a peer that no longer exists can block for 10 s or more. Without this limit, dropping the runtime
+/// would wait for that lookup. Abandoning the tasks is safe, because every write to disk tolerates being interrupted.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The threads that run a node's async tasks.
@@ -36,8 +37,8 @@ struct ConsensusThread {
 }
 
 impl Threads {
-    /// Starts the threads for API calls; `calls` is their number. If `is_consensus_apart` is set, also starts a
-    /// separate thread for consensus.
+    /// Starts the threads that serve the API. `calls` is the number of these threads.
+    /// If `is_consensus_apart` is set, also starts a separate thread for consensus.
     pub fn begin(calls: usize, is_consensus_apart: bool) -> io::Result<Threads> {
         Ok(Threads {
             calls: for_calls(calls)?,
@@ -92,9 +93,10 @@ pub fn step_back() {
     }
 }
 
-/// Yields the CPU between two pieces of a long job. A low priority alone is not enough, because once a low-priority
-/// thread is running, it keeps the CPU for milliseconds. One Raft write has to wait for the CPU about twenty times, so
-/// those delays add up.
+/// Yields the CPU between two pieces of a long job, so that the job does not delay Raft writes.
+///
+/// A low priority alone is not enough. Once a low-priority thread is running, it keeps the CPU for milliseconds. A
+/// single Raft write has to wait for the CPU about twenty times, so those delays would add up.
 pub fn give_way() {
     std::thread::sleep(Duration::from_micros(1));
 }

@@ -13,8 +13,10 @@ use super::ForwardedProposal;
 
 /// Receives all applied changes in order, before the proposers get their responses.
 pub trait AppliedSink: Send + Sync {
-    /// Receives a batch of applied changes. It runs on the consensus thread, so it must not block. The one exception is
-    /// waiting for space in the archive's queue (docs/contributing/internals.md).
+    /// Receives a batch of applied changes.
+    ///
+    /// This method runs on the consensus thread, so it must not block. As the one exception, it may wait for space in
+    /// the queue of the archive, which is this node's copy of the audit log. See docs/contributing/internals.md.
     fn applied(&self, batch: &[Arc<Applied>]);
     /// Called after a snapshot has replaced the State. The changes between the old State and the snapshot are never
     /// passed to `applied`.
@@ -33,7 +35,7 @@ pub trait AppliedSink: Send + Sync {
 pub enum NotDurable {
     /// The call can be retried.
     Yet(io::Error),
-    /// This process must not retry, because its earlier writes may be lost too.
+    /// The call must not be retried in this process, because earlier writes may have been lost too.
     Ever(io::Error),
 }
 

@@ -36,7 +36,8 @@ const FORMER: &str = "SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_p
 const TAKE_TOKEN: &str = "SELECT pg_backend_pid() FROM pg_advisory_lock($1, 0)";
 const END: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid = ANY ($1)";
 
-/// The advisory lock of a server group. Once it is dropped, the [`Server`] opens no more admin sessions.
+/// Holds the advisory lock of a server group.
+/// Once this value is dropped, the [`Server`] refuses to open new admin sessions.
 pub struct Lock {
     server: Server,
     session: Mutex<PgConnection>,
@@ -44,8 +45,10 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock, and ends the sessions of former agents. The current holder is evicted unless its epoch is higher
-    /// than `epoch`.
+    /// Takes the lock, and ends the sessions of the agents that held it before.
+    ///
+    /// If another session holds the lock with an epoch higher than `epoch`, this call fails. Any other holder is
+    /// terminated.
     pub async fn take(server: &Server, epoch: u64) -> Result<Lock, Error> {
         let sharing = server.require_sharing()?;
         let name = format!("{} {epoch}", sharing.session_name("lock"));
@@ -129,7 +132,8 @@ fn epoch_of(name: &str, prefix: &str) -> Option<u64> {
     name.strip_prefix(prefix)?.trim().parse().ok()
 }
 
-/// Ends the sessions of former agents. If such an agent reconnects, its new session sees that the lock is lost.
+/// Ends the sessions of former agents.
+/// If such an agent reconnects, it checks the lock in its new session and finds that it has lost the lock.
 async fn end_former_sessions(
     server: &Server,
     sharing: &Sharing,

@@ -48,7 +48,8 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
     }
 }
 
-/// Whether each tenant that has a database is admitted. The shadow database is left out.
+/// For each tenant that has a database, whether the tenant is admitted.
+/// Leaves out the shadow database, which is a scratch database built from a channel's migration files.
 pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ALL)).fetch_all(server).await?;
     let shadow = server.shadow_id();
@@ -57,8 +58,8 @@ pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     Ok(tenants.filter(|(id, _)| *id != shadow).collect())
 }
 
-/// Returns statements that give the tenant the same access to database `to` as it has to `from`, and then close
-/// `from`. On a server that is not shared, there are no statements.
+/// Returns statements that copy the tenant's `CONNECT` privilege from the database `from` to the database `to`, and
+/// then revoke the privilege on `from`. Returns no statements if the server is not shared.
 ///
 /// The statements refer to the databases by OID, so they may run before or after any renames in their transaction.
 pub async fn copy_statements(

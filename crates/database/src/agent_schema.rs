@@ -4,8 +4,8 @@
 //! `plpgsql`, so that `pg_dump` leaves them out. Each feature, such as freezes or quotas, has its own name prefix.
 //!
 //! The agent also adds triggers to the tenant's tables. These triggers cannot be extension members, so `pg_dump`
-//! includes them, and Reeve itself removes them from its dumps. The queries that list a tenant's definitions skip them
-//! too, by ignoring every trigger whose function is an extension member.
+//! includes them. Reeve therefore removes them from its dumps. The queries that list the objects in a tenant's
+//! database also skip these triggers, by ignoring every trigger whose function is an extension member.
 
 /// The schema's name.
 pub(crate) const NAME: &str = "_reeve_agent";
@@ -70,9 +70,11 @@ pub(crate) fn remove(prefix: &str) -> String {
 /// SQL that adds a trigger to each of the tenant's relations of the given `kinds`. The trigger calls `function` before
 /// the given `events`.
 ///
-/// A partition needs a trigger of its own. A table's owner can drop, disable or rename the trigger, or reuse its name.
-/// The SQL therefore recognizes the agent's triggers by their function, which the owner cannot use in a trigger of its
-/// own. Running the SQL again recreates missing triggers and enables disabled ones.
+/// Each partition needs its own trigger.
+///
+/// A table's owner can drop, disable or rename the trigger, or give its name to another trigger. But the owner cannot
+/// create a trigger that calls `function`. So the SQL recognizes the agent's triggers by their function, not by their
+/// name. Running the SQL again recreates missing triggers and enables disabled ones.
 pub(crate) fn add_triggers(function: &str, events: &str, kinds: &str) -> String {
     format!(
         "DO $reeve$ DECLARE one record; free text; BEGIN

@@ -6,7 +6,8 @@
 //!                                    │                                                └────► refuses writes
 //!                                    └─► full: the node refuses appends, and still serves reads
 //! ```
-//! A node recovers by itself once space is freed. Until then, the log uses space that it has preallocated.
+//! A node with a full disk recovers by itself once space is freed. Until then, the Raft log writes into space that
+//! was preallocated for it.
 
 mod ballast;
 mod free_space;
@@ -37,7 +38,8 @@ use slow_flush::SlowFlushDetector;
 
 /// How often free space is checked and a leadership transfer is considered.
 const EVERY: Duration = Duration::from_millis(250);
-/// The minimum time between transfers, so that two intermittently slow disks do not pass leadership back and forth.
+/// The minimum time between leadership transfers.
+/// It prevents two nodes with intermittently slow disks from passing leadership back and forth.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 /// The thresholds at which a disk counts as full or slow, and the size of the ballast file.
@@ -45,7 +47,8 @@ const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 pub struct DiskSettings {
     /// Free space reserved for votes, snapshots and repairs. The disk counts as full when less than this is free.
     pub reserve_bytes: u64,
-    /// The size of the ballast file, which the node deletes so that it can start on a full disk. 0 means no ballast.
+    /// The size of the ballast file, or 0 for no ballast. The file only reserves space: a node that starts on a full
+    /// disk deletes the file to free that space.
     pub ballast_bytes: u64,
     /// A log flush that takes this long is slow.
     /// After three slow flushes in a row, a leader tries to transfer leadership.
@@ -65,8 +68,8 @@ pub(crate) struct DiskMonitor {
     settings: DiskSettings,
     data_dir: Arc<PathBuf>,
     inner: Arc<Mutex<Inner>>,
-    /// Handles to old log files. They have a separate lock, because a thread may wait for the disk while it holds this
-    /// lock.
+    /// Open handles to old log files. They are kept outside `inner`, because a thread may block on disk I/O while it
+    /// holds their lock.
     old_log: Arc<Mutex<OldSegments>>,
 }
 
@@ -191,8 +194,8 @@ impl DiskMonitor {
     }
 }
 
-/// Preallocates space in the newest log file. Votes, and appends already in flight, must be written even after the disk
-/// has become full.
+/// Preallocates space in the newest log file.
+/// Even after the disk has become full, the node must still write votes and the appends that are already in flight.
 fn hold_for_log(newest: &Path) -> io::Result<()> {
     files::hold_ahead(&OpenOptions::new().write(true).open(newest)?)
 }

@@ -1,8 +1,8 @@
 //! Frees the disk space of purged log files gradually. Old snapshots are freed in the same way.
 //!
-//! The log's writer unlinks an old file. If no handle is open, the file system frees the whole file at once, which
-//! delays the next flush by about 18 ms. So this module keeps each file open, and shrinks the file in small steps
-//! after the writer has unlinked it.
+//! When the log is purged, its writer thread unlinks the old files. If an unlinked file has no open handle, the file
+//! system frees the whole file at once, which delays the next flush by about 18 ms. So this module keeps each file
+//! open, and shrinks the file in small steps after the writer has unlinked it.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use crate::snapshot::free_piece_by_piece;
 pub(super) struct OldSegments(BTreeMap<PathBuf, File>);
 
 impl OldSegments {
-    /// Opens the listed files, and returns the handles of files that are no longer listed.
+    /// Keeps a handle open for each of `files`. Removes and returns the handles of files that are no longer in `files`.
     pub(super) fn check(&mut self, files: &[PathBuf]) -> Vec<File> {
         let is_there = |(path, _): &(PathBuf, File)| files.contains(path);
         let (mut held, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =

@@ -16,8 +16,8 @@ pub(super) enum Decision {
 
 /// A leader with a full or slow disk transfers leadership to the healthy voter whose log is most up to date.
 ///
-/// If no voter is healthy, the leader keeps its role. It then refuses writes if its disk is full, and continues if its
-/// disk is only slow.
+/// If no other voter is healthy, the node remains the leader. It refuses writes if its disk is full, but accepts them
+/// if its disk is only slow.
 pub(super) fn decide(
     me: (u64, DiskHealth),
     others: &BTreeMap<u64, DiskHealth>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// This many consecutive slow flushes mark the disk as slow, and this many fast ones clear the mark.
+/// The disk counts as slow after this many slow flushes in a row. It recovers after this many fast flushes in a row.
 const IN_A_ROW: u32 = 3;
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Sends the leader's status to all peers ten times a second, and records the peers' responses.
 //!
 //! The status carries the leader's commit index and the time since a quorum last answered. Each response carries the
-//! peer's disk health, clock and archive status.
+//! peer's disk health, its clock, and whether its archive (its copy of the audit log) is complete.
 
 use std::io;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use crate::state_machine::divergence::StateHash;
 use crate::{Consensus, DiskHealth, TimedEvent};
 
 /// How often the leader sends its status, and how often each node saves its durable watermark.
+/// The watermark is a file that records how far the node's log has been flushed.
 const LEAD_PERIOD: Duration = Duration::from_millis(100);
 
 impl Consensus {
@@ -43,8 +44,10 @@ impl Consensus {
 
     /// Handles the result of saving the watermark or the peers' log positions. Returns whether the save succeeded.
     ///
-    /// A hardware I/O error stops the node, because the disk may have lost other data too. Any other failure is only
-    /// logged, because an outdated file merely weakens the detection of rollbacks. Repeated failures are logged once.
+    /// A hardware I/O error stops the node, because the disk may have lost other data too.
+    ///
+    /// Any other failure is only logged, and repeated failures are logged once. Both files serve to detect that a
+    /// node's data directory was rolled back, so an outdated file merely weakens that detection.
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {
@@ -57,8 +60,9 @@ impl Consensus {
     }
 
     pub(crate) fn tell_once(&self) {
-        // Each node computes the age of the status from these clock readings, so take them before reading the commit
-        // index. If this process is paused in between, the status then looks older than it is, which is safe.
+        // Take the clock readings before reading the commit index. Each node computes the age of the status from these
+        // readings. So if this process is paused between the two steps, the status looks older than it is, which is
+        // safe.
         let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let Some(status) = Leadership::of(&metrics).commit_status() else {
@@ -104,7 +108,8 @@ impl Consensus {
                     _ => TimedEvent::PeerSilence(id),
                 };
                 timer(work, time::now() - question.at);
-                // A failed call needs no handling here. A peer that receives no status sees its own staleness grow.
+                // A failed call needs no handling here. A peer that receives no status treats its own state as
+                // increasingly stale.
                 if let Ok(Ok(response)) = answered {
                     let response = response.into_inner();
                     freshness.keep_clock(id, response.clock_ms);

@@ -1,8 +1,11 @@
-//! Log time: the timestamp that the leader writes into each entry. Every expiry in the State is measured against it.
+//! Log time is the timestamp that the leader writes into each entry. Everything that expires in the replicated
+//! `State` expires by log time.
 //!
 //! A machine's clock may be off by years. One entry stamped years ahead would expire every token and every stored
-//! request id, and log time never goes back. So the leader uses the median of the voters' clocks, which the voters send
-//! in their status responses. Log time advances only while the leader has recent readings from a majority.
+//! request id. The error could not be corrected either, because log time never goes back.
+//!
+//! So the leader uses the median of the voters' clocks, which the voters send in their status responses. Log time
+//! advances only while the leader has recent readings from a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

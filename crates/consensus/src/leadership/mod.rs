@@ -53,8 +53,8 @@ impl Leadership {
 
     /// Stores the current values, and returns whether watchers should be woken.
     ///
-    /// A new commit index or quorum time alone does not wake them. Those values change several times per entry, and
-    /// waking other threads that often would cost more than processing the entry.
+    /// Watchers are not woken if only the commit index or `quorum_acked` has changed. These two values change several
+    /// times per entry, and waking other threads each time would cost more than processing the entry.
     pub(crate) fn renew(&mut self, now: Leadership) -> bool {
         let news =
             |lead: &Leadership| (lead.leader, lead.term, lead.is_sole_voter, lead.commit_status().is_some());
@@ -74,8 +74,8 @@ impl Leadership {
 
 /// The current leader.
 ///
-/// If a leader is removed from the cluster and then restarts, it still has its old vote for itself. On that node,
-/// openraft reports the node itself as the leader, although it is not. This function returns `None` in that case.
+/// If a leader is removed from the cluster and then restarts, it still has its old vote for itself. openraft then
+/// wrongly reports to that node that it is the leader. This function returns `None` in that case.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     let leads = metrics.state == openraft::ServerState::Leader;
     metrics.current_leader.filter(|leader| *leader != metrics.id || leads)

@@ -39,7 +39,7 @@ impl Consensus {
     }
 
     /// Waits for a membership change to commit. Until then, the cluster may need a majority of both the old and the new
-    /// voters, so stopping this node could block all writes until it restarts.
+    /// voters. Stopping this node during the change could therefore block all writes until the node restarts.
     async fn end_change(&self) {
         let wait = self.0.raft.wait(Some(CHANGE_MAX));
         let finished =

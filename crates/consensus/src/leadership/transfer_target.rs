@@ -29,8 +29,8 @@ impl Consensus {
 
     /// Whether a peer's disk has free space, according to the peer's last report.
     ///
-    /// Leadership is never transferred to a peer with a full disk. That peer cannot accept the newest entries, so it
-    /// would lose the election. The old leader would serve no reads during the failed transfer.
+    /// Leadership is never transferred to a peer with a full disk. Such a peer cannot append the newest entries, so it
+    /// would lose the election. The old leader would also stop serving reads while the transfer was being attempted.
     pub fn has_free_space(&self, node: u64) -> bool {
         !self.disk().health_of(node).full
     }

@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// The cache's size limit. A follower misses about a third of this amount during a brief disconnection.
+/// The cache's size limit. It is about three times the amount of log that a briefly disconnected follower misses.
 const BYTES_MAX: usize = 12 << 20;
 const ENTRIES_MAX: usize = 15_000;
 

@@ -54,8 +54,9 @@ pub(crate) struct LogStore {
 
 /// Closes the log when the last `LogStore` is dropped.
 ///
-/// Closing waits for the writer thread to exit, so it must not run on that thread. Dropping `Shared` therefore cannot
-/// be what closes the log: the writer's callbacks also hold `Shared`, and may be the last to drop it.
+/// Closing the log waits for the writer thread to exit, so the writer thread must never close the log itself. That
+/// could happen if dropping `Shared` closed the log, because a callback on the writer thread may hold the last
+/// reference to `Shared`.
 struct CloseOnDrop(Arc<Shared>);
 
 impl Drop for CloseOnDrop {
@@ -87,12 +88,13 @@ struct Inner {
 }
 
 impl LogStore {
-    /// Opens the log in a directory. Fails if the log ends before its durable watermark.
+    /// Opens the log in a directory.
+    /// Fails if the log ends before its durable watermark, which is the last entry that was recorded as flushed.
     pub(crate) fn open(folder: &Path, sealer: EnvelopeKey, fatal: Fatal) -> io::Result<LogStore> {
         LogStore::open_in_chunks(folder, sealer, fatal, CHUNK_BYTES_MAX)
     }
 
-    /// Like `open`, with another size limit for each log file.
+    /// Like `open`, but each log file is limited to `chunk_bytes`.
     pub(crate) fn open_in_chunks(
         folder: &Path,
         sealer: EnvelopeKey,
@@ -293,7 +295,8 @@ impl Shared {
         taken.map_err(|_| end_of_writer(log)).inspect_err(|error| self.fatal.raise_for(WRITER_ENDED, error))
     }
 
-    /// Ends the process because the writer thread exited and dropped a flush.
+    /// Ends the process. Called when a flush was dropped without a result, which means that the writer thread has
+    /// exited.
     pub(crate) fn lost_writer(self: Arc<Shared>) {
         let fatal = self.fatal.clone();
         // Use a new thread, because the current thread dropped the flush and may still hold the lock on `inner`.
@@ -311,9 +314,9 @@ impl Shared {
 
     /// Ends the process if a write failed.
     ///
-    /// Writing any record may create a new file, which fails if disk space or file descriptors have run out. A restart
-    /// can fix that, so the exit code must allow a restart. If the error reached openraft, the process would exit with
-    /// the code for a permanent failure.
+    /// Any write may create a new log file, and that fails if disk space or file descriptors have run out. A restart
+    /// can fix such a failure, so the process must exit with the code that allows a restart. If the error were left to
+    /// openraft, the process would instead exit with the code for a permanent failure.
     fn grown<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| self.fatal.raise_for("the log cannot grow", error))
     }

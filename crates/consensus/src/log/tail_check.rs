@@ -2,9 +2,11 @@
 //! truncate any unreadable data.
 //!
 //! A crash can leave the data after the last flush incomplete. The file may be too short, a record may be partial, or
-//! unwritten sectors may read as zeros between written sectors. That data was never acknowledged, so this module
-//! truncates it. Any other unreadable data was corrupted after it was written. The disk has then lost acknowledged
-//! entries, and the node must not start.
+//! unwritten sectors may read as zeros between written sectors. Unflushed data was never acknowledged, so this module
+//! truncates it.
+//!
+//! Any other unreadable data was corrupted after it was written. In that case the disk has lost acknowledged entries,
+//! and the node must not start.
 //!
 //! The caller afterwards compares the log with the durable watermark (the last entry recorded as flushed), to confirm
 //! that the truncation removed nothing durable.
@@ -26,10 +28,10 @@ use crate::threads::give_way;
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-/// The bytes that are read or decrypted between two pauses.
+/// The check of an open log pauses each time it has read or decrypted this many bytes.
 const BYTES_AT_ONCE: usize = 128 << 10;
-/// The newest file of an open log may be in the middle of a write.
-/// It counts as damaged only after this many reads have failed, with a delay of `WRITTEN_NOW` between them.
+/// While the log is open, a write to its newest file may be in progress. So that file counts as damaged only after this
+/// many reads have failed, with a delay of `WRITTEN_NOW` between them.
 const WRITTEN_NOW_TRIES: usize = 5;
 const WRITTEN_NOW: Duration = Duration::from_millis(200);
 
@@ -63,8 +65,10 @@ pub(crate) fn mend(folder: &Path) -> io::Result<()> {
     })
 }
 
-/// Reads a file from the disk, bypassing the page cache. The node treats what it reads here as durable, and after a
-/// failed or missing flush the page cache can hold data that the disk does not.
+/// Reads a file from the disk, bypassing the page cache.
+///
+/// The node treats the result as durable. The page cache cannot be trusted for this, because after a failed or missing
+/// flush it can hold data that never reached the disk.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     file.sync_data()?;
@@ -164,7 +168,7 @@ struct UnreadableRecord {
     why: String,
 }
 
-/// Reports damage if the readable records end at `at`, before the end of the file.
+/// Reports damage if the file has more bytes after `at`, the offset where its readable records end.
 fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     let all = bytes.len();
     (at < all).then(|| UnreadableRecord {
@@ -173,8 +177,8 @@ fn odd(path: &Path, bytes: &[u8], at: usize) -> Option<UnreadableRecord> {
     })
 }
 
-/// Returns `None` if a crash could have left the bytes after the last complete record.
-/// Otherwise returns the reason why those bytes count as damage.
+/// Examines the bytes after the last complete record. Returns `None` if a crash can explain them.
+/// Otherwise returns the reason why they count as damage.
 fn damage(bytes: &[u8], end: usize) -> Option<String> {
     let is_cut_short = is_cut_short(&bytes[end..]);
     let next = record_behind(bytes, end);

@@ -1,6 +1,6 @@
 //! The durable watermark: the highest flushed entry, kept in a separate file.
 //!
-//! A log that ends before its watermark has been rolled back.
+//! If the log ends before its watermark, the log was rolled back or damaged.
 //!
 //! The file also holds the vote, because a node that forgets its vote could vote twice in one term.
 
@@ -145,8 +145,9 @@ impl DurableWatermark {
     /// If a log that ends at `last` does not reach the watermark, returns the id of the entry at the watermark.
     pub(crate) fn lacking(&self, last: Option<&LogId>) -> Option<LogId> {
         let was = self.state.lock().saved.last?;
-        // Ids compare by term first, so compare the indexes too. A legitimate truncation lowers the watermark first.
-        // A log that ends below the watermark's index has therefore lost entries, even if its last term is later.
+        // Comparing the ids is not enough, because an id with a later term is greater even if its index is lower.
+        // A log that ends below the watermark's index has lost entries, whatever its last term is. A legitimate
+        // truncation would have lowered the watermark first.
         let is_there = last.is_some_and(|last| was <= *last && was.index <= last.index);
         (!is_there).then_some(was)
     }

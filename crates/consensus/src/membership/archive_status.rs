@@ -1,4 +1,4 @@
-//! Tracks on the leader which nodes have a complete archive, and up to which entry.
+//! The leader's record of which nodes have a complete archive, and up to which entry each archive is complete.
 //!
 //! The archive is a node's copy of the audit log. The leader avoids promoting a learner whose archive has a gap.
 //!
@@ -29,7 +29,7 @@ struct ArchiveReport {
     whole: Option<CompleteArchive>,
 }
 
-/// The leader's term, the time, and its last log index when it polled a node.
+/// One poll of a node: when the leader sent the poll, and the leader's term and last log index at that time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatusPoll {
     pub(crate) term: u64,
@@ -50,8 +50,7 @@ pub(crate) struct CompleteArchive {
 pub(crate) struct ArchiveStatuses(Arc<Mutex<BTreeMap<u64, ArchiveReport>>>);
 
 impl ArchiveStatuses {
-    /// Records a node's response, with the time of the poll. The response is ignored if the node's response to a later
-    /// poll is already stored.
+    /// Records a node's response to a poll. Does nothing if the node has already responded to a later poll.
     pub(crate) fn record_response(&self, node: u64, question: StatusPoll, answer: &wire::LeadResponse) {
         // An older release sends no index.
         let upto = answer.archive_whole.then(|| answer.archive_whole_index.unwrap_or(u64::MAX));
@@ -85,9 +84,10 @@ impl ArchiveStatuses {
 pub(crate) struct IncompleteSince(Option<Instant>);
 
 impl IncompleteSince {
-    /// Returns true once `NOBODY_MAX` has passed without any voter that has a complete archive. The timer starts only
-    /// when the leader has opened its own archive. After a restart of all nodes, the archives may be complete although
-    /// no node has opened its archive yet.
+    /// Returns true once no voter has had a complete archive for `NOBODY_MAX`.
+    ///
+    /// The timer starts only when the leader has opened its own archive. After a restart of all nodes, the archives may
+    /// well be complete, but no node can report that until it has opened its archive.
     pub(crate) fn is_whole(&mut self, is_open: bool, is_any: bool, now: Instant) -> bool {
         match is_any || !is_open {
             true => self.0 = None,
@@ -101,7 +101,7 @@ impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
     pub(crate) fn own_whole(&self) -> Option<u64> {
         // Read the index first, then ask the archive. A node that installs a snapshot records the gap before it
-        // publishes the snapshot's State. So if this index is past a gap, the archive already knows about that gap.
+        // publishes the snapshot's `State`. So if the index lies after a gap, that gap has already been recorded.
         let applied_index = self.published().applied_index;
         self.handlers().archive_is_whole().then_some(applied_index)
     }

@@ -1,4 +1,6 @@
-//! Raft membership: the leader adds, promotes and removes nodes to match the node list in State.
+//! Raft membership: the leader adds, promotes and removes nodes to match the node list in the replicated `State`.
+//!
+//! A learner becomes a voter once it has caught up and its archive (its copy of the audit log) is complete.
 //!
 //! ```text
 //! added to State ─► learner ─► caught up, archive complete ─► voter        removed from State ─► not a member
@@ -74,7 +76,7 @@ pub(crate) enum MembershipChange {
     RemoveLearner(u64),
 }
 
-/// The facts about the Raft group that `next_move` bases its decision on.
+/// The facts about the Raft group that `next_move` needs to choose the next membership change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipView {
     pub(crate) configs: Vec<BTreeSet<u64>>,
@@ -85,7 +87,8 @@ pub(crate) struct MembershipView {
     pub(crate) matched: BTreeMap<u64, u64>,
     /// The nodes whose archive is complete, and up to which index. May include this node.
     pub(crate) whole: BTreeMap<u64, CompleteArchive>,
-    /// No voter has had a complete archive for some time, so a learner cannot fill its gaps.
+    /// No voter has had a complete archive for some time, so a learner has no source from which to fill the gaps in its
+    /// own archive.
     pub(crate) nobody_is_whole: bool,
     pub(crate) last_index: u64,
     /// The last purged index. A node that lacks this entry gets a snapshot, which leaves a gap in its archive.
@@ -137,8 +140,8 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     if let Some(gone) = group.learners.difference(&roll).next() {
         return Some(MembershipChange::RemoveLearner(*gone));
     }
-    // Remove unhealthy voters first, since no quorum depends on them. The leader removes itself last, so that it can
-    // remove the others.
+    // Remove unhealthy voters first, since they do not help to form a quorum. The leader removes itself last, so that
+    // it can still remove the other nodes.
     let mut gone: Vec<u64> = voters.difference(&roll).copied().collect();
     gone.sort_by_key(|id| (*id == group.leader, group.well.contains(id)));
     if let Some(gone) = gone.iter().find(|id| group.can_decide_without(&voters, **id)) {
@@ -157,14 +160,15 @@ pub(crate) fn next_move(state: &State, group: &MembershipView) -> Option<Members
     Some(MembershipChange::AddLearner(new.id.0, new.peer.clone()))
 }
 
-/// The distinct sets of voters in the newest and in the committed membership. There are several during a change.
+/// The distinct sets of voters in the newest membership and in the committed membership.
+/// There is more than one set only while the voters are being changed.
 pub(crate) fn voter_sets(metrics: &Metrics) -> BTreeSet<&BTreeSet<u64>> {
     let both = [&metrics.membership_config, &metrics.committed_membership_config];
     both.into_iter().flat_map(|stored| stored.membership().get_joint_config()).collect()
 }
 
 impl Consensus {
-    /// Makes this node the first one of a new group.
+    /// Creates a new Raft group with this node as its only member.
     pub async fn initialize(&self, peer_address: &str) -> Result<(), Unavailable> {
         if self.raft().is_initialized().await.map_err(|e| Unavailable::Broken(e.to_string()))? {
             return Ok(());
@@ -196,8 +200,8 @@ impl Consensus {
         metrics.membership_config.voter_ids().collect()
     }
 
-    /// Whether a node is in the newest or in the committed membership. Both count, because the log entry of the newest
-    /// membership may still be truncated.
+    /// Whether a node is in the newest membership or in the committed membership. The committed membership counts too,
+    /// because the newest membership may not be committed yet, and its log entry could be truncated.
     pub(crate) fn is_member(&self, node: u64) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();

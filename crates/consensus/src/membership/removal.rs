@@ -81,8 +81,8 @@ pub struct RemovalPermit {
 impl Consensus {
     /// Waits for the exclusive right to remove a node. Hold the permit until the removal has a result.
     ///
-    /// All earlier proposals have been applied when this returns, so `may_leave` sees every earlier removal. Otherwise
-    /// two removals could both pass that check, although they are unsafe together.
+    /// When this returns, all earlier proposals have been applied, so `may_leave` sees every earlier removal. Without
+    /// that guarantee, `may_leave` could allow two removals that are safe separately but unsafe together.
     pub fn removal_permit(&self, deadline: Instant) -> BoxFuture<'_, Result<RemovalPermit, Unavailable>> {
         Box::pin(async move {
             let permit = async {
@@ -108,8 +108,8 @@ impl Consensus {
         })
     }
 
-    /// Proposes an entry, but only in the term in which the permit was issued. In a later term, another leader may
-    /// have removed a node in the meantime.
+    /// Proposes an entry, unless the term has changed since the permit was issued. If the term has changed, another
+    /// leader may have removed a node in the meantime.
     pub async fn propose_with_permit(
         &self,
         permit: &RemovalPermit,
@@ -126,8 +126,8 @@ impl Consensus {
         }
     }
 
-    /// The voters as the leader sees them. On a follower, only this node can count as healthy. A voter that was removed
-    /// from State is listed only in `being_removed`.
+    /// The current voters and their health. Only the leader knows which peers respond, so a follower reports every
+    /// peer as unhealthy. A voter that was removed from `State` is listed only in `being_removed`.
     pub fn voters_now(&self) -> Voters {
         let published = self.published();
         let on_roll = |id: &u64| published.state.nodes.contains_key(&NodeId(*id));
@@ -174,8 +174,8 @@ mod tests {
         assert_eq!(may_leave(&whole, 1, false), Ok(()));
     }
 
-    /// Suppose that two of four voters are removed and stopped at the same time. Two voters are left, but the first
-    /// removal needs three votes to commit.
+    /// Without this wait, two of four voters could be removed and stopped at the same time. Only two voters would then
+    /// be running, but the first removal needs three votes to commit.
     #[test]
     fn a_removal_waits_for_the_previous_one() {
         let mut group = voters(&[1, 2, 3], &[1, 2, 3]);

@@ -1,5 +1,5 @@
-//! Tracks which release each node runs, and which cluster versions it supports. The nodes exchange these reports in
-//! the leader's status messages and in the responses to them.
+//! Tracks which release each node runs, and which cluster versions the node supports. Each node reports this when it
+//! responds to the leader's status message. The leader forwards the reports in its next status message.
 //!
 //! The reports are never written to the Raft log. The log holds only the command that raises the cluster version.
 
@@ -93,7 +93,7 @@ impl Consensus {
         others.chain([(self.node_id(), own)]).collect()
     }
 
-    /// The supported cluster versions of the nodes that have reported recently.
+    /// For each node that has reported recently, the cluster versions that the node supports.
     pub fn versions_lately(&self) -> BTreeMap<NodeId, Versions> {
         if Mutant::RaiseAlone.is_planted() {
             let roll = self.published().state.nodes.clone();
@@ -117,7 +117,8 @@ impl Consensus {
         .collect()
     }
 
-    /// Refuses a command that needs a later cluster version, and names the nodes that prevent the upgrade.
+    /// Refuses a command that needs a later cluster version.
+    /// The refusal names the nodes that prevent the cluster from moving to that version.
     pub(crate) fn check_version(&self, state: &State, command: &Command) -> Result<(), Refusal> {
         if Mutant::SkipVersionGate.is_planted() || state.cluster.id.is_empty() {
             return Ok(());

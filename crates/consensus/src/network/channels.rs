@@ -41,8 +41,8 @@ pub(crate) struct PeerChannels {
     channels: Arc<Mutex<ChannelMap>>,
     /// The consensus runtime, on which channels are dialled. `None` in a simulation.
     ///
-    /// A channel's tasks stay on the runtime that dialled the channel. On the caller's runtime, a heavy API load could
-    /// delay these tasks.
+    /// A channel's tasks stay on the runtime that dialled the channel. If the channel were dialled on the caller's
+    /// runtime, a heavy API load could delay these tasks.
     home: Option<Handle>,
 }
 

@@ -39,7 +39,7 @@ const SNAPSHOT_QUEUE: usize = 4;
 /// How long a peer may take to report how much of a snapshot it has.
 const OFFSET_MAX: Duration = Duration::from_secs(5);
 /// A snapshot transfer is abandoned and retried if it makes no progress and gets no response for this long. Without a
-/// limit, one lost response would keep a follower from catching up until the leader changes.
+/// limit, one lost response would stall the transfer, and the follower would not catch up until the leader changed.
 const SNAPSHOT_STILL_MAX: Duration = Duration::from_secs(60);
 /// The backoff after a failed snapshot transfer starts at the minimum and doubles up to the maximum.
 const SNAPSHOT_AGAIN_MIN: Duration = Duration::from_millis(200);
@@ -238,8 +238,8 @@ impl RaftNetworkV2<C> for PeerClient {
 impl PeerClient {
     /// Sends a vote or pre-vote request. It uses the heartbeat connection, so that no replication data delays it.
     ///
-    /// The response carries the durable log index that the peer remembers for this node. If this node's log ends
-    /// before that index, its data directory was rolled back. The node then stops instead of being elected.
+    /// The peer remembers how far this node had flushed its log, and returns that index in the response. If this node's
+    /// log ends before that index, its data directory was rolled back. The node then stops instead of being elected.
     async fn request_vote<F>(
         &self,
         rpc: VoteRequest<C>,
@@ -283,7 +283,8 @@ impl PeerClient {
     }
 }
 
-/// Sends a snapshot block by block, starting at `from`. Earlier blocks are still read, for the checksum.
+/// Sends a snapshot block by block, starting at the byte offset `from`.
+/// Earlier blocks are read but not sent, because the checksum covers the entire snapshot.
 async fn feed(
     mut reader: Reader,
     envelope: Option<wire::Envelope>,

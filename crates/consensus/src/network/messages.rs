@@ -1,5 +1,4 @@
-//! Messages between nodes that do not use the encoding of openraft's own types. They have their own encoding so that
-//! every release can read them.
+//! Message types that nodes send in place of openraft's types, so that every release of Reeve can decode them.
 
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};
@@ -44,8 +43,10 @@ impl AppendResponse {
 pub(crate) struct VoteMessage {
     pub(crate) vote: Vote,
     pub(crate) last_log_id: Option<LogId>,
-    /// Whether the election is part of a leadership transfer. Releases up to 0.3 do not know
-    /// `leadership_transfer_from`. Without this field, they would refuse to vote until the old leader's lease expires.
+    /// Whether the election is part of a leadership transfer.
+    ///
+    /// This flag exists for releases up to 0.3, which do not read `leadership_transfer_from`. Without the flag, they
+    /// would refuse to vote until the old leader's lease expires.
     #[serde(default)]
     pub(crate) leadership_transfer: bool,
     /// The vote of the leader that ordered the transfer.
@@ -64,7 +65,8 @@ impl VoteMessage {
     }
 
     /// Converts the message to openraft's type. A request from an older release does not name the leader that ordered
-    /// the transfer. This node then assumes that it was the leader in `own_vote`, as older releases do.
+    /// the transfer. In that case, this node assumes that the leader named in `own_vote` ordered the transfer. Older
+    /// releases make the same assumption.
     pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
         let assumed = own_vote.filter(|_| self.leadership_transfer);
         VoteRequest {

@@ -39,7 +39,7 @@ impl Consensus {
         })
     }
 
-    /// Fetches a range of another node's archive.
+    /// Fetches a range of records from another node's archive, which is that node's copy of the audit log.
     pub fn fetch_archive(&self, from: u64, range: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, Unavailable>> {
         Box::pin(async move {
             let address = self.address_of(from).ok_or(Unavailable::NoLeader)?;

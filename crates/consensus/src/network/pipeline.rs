@@ -1,7 +1,7 @@
 //! Pipelined replication over one bidirectional stream, with responses in request order.
 //!
-//! One task both reads the requests and delivers the responses. A separate reader task could outlive a dropped stream,
-//! and consume a request that is meant for the next stream.
+//! A single task takes the requests from openraft and delivers the responses. If a separate task took the requests, it
+//! could outlive a dropped stream and consume a request that is meant for the next stream.
 
 use std::pin::pin;
 use std::time::Duration;

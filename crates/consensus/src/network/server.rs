@@ -36,9 +36,11 @@ enum RequiredCaller {
     /// A node listed in State. When such a node forwards a client's request, it is trusted to name the client
     /// correctly.
     Roll,
-    /// A node listed in State, or any Raft member. A node removed from State keeps its vote until its removal from Raft
-    /// is committed, and may have entries that no other node has. If the leader dies in that interval, the removed node
-    /// may be the only one that can be elected.
+    /// A node listed in State, or any Raft member.
+    ///
+    /// A node that was removed from State keeps its vote until its removal from Raft is committed. If the leader dies
+    /// before that commit, the removed node may have entries that no other surviving node has. It may then be the only
+    /// node that can be elected.
     Member,
     /// Any caller that `Member` allows, or the current leader. A leader that has left the membership still leads until
     /// it has transferred leadership.
@@ -130,12 +132,14 @@ impl PeerServer {
         }
     }
 
-    /// The durable index that this node remembers for the caller.
+    /// The highest log index that the caller is known to have flushed.
+    /// The caller uses this index to detect that its data directory was rolled back.
     fn held_by(&self, envelope: Option<&wire::Envelope>) -> u64 {
         envelope.map_or(0, |envelope| self.consensus.others().held_by(envelope.from))
     }
 
-    /// Whether State lists `node`. Also returns true if the local State is still empty, or is too old to know that id.
+    /// Whether State lists `node`. Also returns true if the local State is still empty, or if it lags so far that it
+    /// has not assigned that node id yet.
     fn is_on_roll(&self, node: u64) -> bool {
         let state = &self.consensus.published().state;
         state.nodes.contains_key(&NodeId(node)) || state.nodes.is_empty() || state.next_node.0 <= node
@@ -332,7 +336,8 @@ impl PeerService for PeerServer {
             let published = self.consensus.published();
             self.consensus.programs().merge_known(known, &published.state, at);
             self.consensus.hear_differed(message.differed_age_ms, at);
-            // The next two calls can stop a node permanently, so they are made only for the current leader's status.
+            // The next two calls can stop this node permanently, so they are made only if the current leader sent the
+            // status.
             self.consensus.hear_compare(message.compare_index, message.odd_index);
             self.consensus.hear_held(&message.held, message.committed_index);
         }

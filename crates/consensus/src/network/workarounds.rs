@@ -1,5 +1,5 @@
-//! openraft keeps log entries that conflict with a new snapshot. This module works around that. See
-//! docs/contributing/decisions/0001.
+//! When openraft installs a snapshot, it can keep log entries that conflict with the snapshot. This module removes
+//! those entries first. See docs/contributing/decisions/0001.
 
 use openraft::alias::SnapshotOf;
 use openraft::errors::RaftError;
@@ -27,9 +27,9 @@ pub(crate) async fn install(
 /// shorter than the snapshot can end with such entries. openraft would keep treating them as the end of the log, and
 /// could not append after the snapshot.
 ///
-/// Before this call, the node must know that `last` is committed. The reason is that the leader may replace the
-/// entries while this function runs. The new entries then count as committed as soon as they arrive, so this function
-/// cannot truncate them by mistake.
+/// The caller must first inform this node that `last` is committed, because the leader may replace the entries while
+/// this function runs. If the node knows that `last` is committed, it treats the replacements as committed as soon as
+/// they arrive. This function then cannot truncate them by mistake.
 async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
     let first = raft.with_raft_state(move |state| {
         let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;
@@ -37,8 +37,8 @@ async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), Raft
         ids.find(|id| *id > last)
     });
     if let Some(first) = first.await? {
-        // openraft truncates the log when an append request names a previous entry that conflicts with the log. No
-        // real entry has this id, so it causes a conflict at `first.index`.
+        // openraft truncates the log when an append request names a previous entry that conflicts with the log. To
+        // force such a conflict at `first.index`, send an id that no real entry has.
         let other = log_id(0, 0, first.index);
         raft.append_entries(beat(vote, Some(other), None)).await?.ok();
     }

@@ -19,7 +19,8 @@ struct Inner {
     written: Mutex<TermRequests>,
 }
 
-/// The hashes of one term's requests. A collision only makes one request wait for another.
+/// The hashes of one term's requests.
+/// A hash collision is harmless: at worst, a request is retried until the colliding request has been applied.
 #[derive(Default)]
 struct TermRequests {
     term: u64,
@@ -27,8 +28,10 @@ struct TermRequests {
 }
 
 impl InFlightRequests {
-    /// Records a request that is about to be appended, and forgets the requests of earlier terms. Those older requests
-    /// need no tracking, because they are applied or truncated before the leader commits an entry of its own term.
+    /// Records a request that is about to be appended, and forgets the requests of earlier terms.
+    ///
+    /// Those older requests need no tracking. `Consensus::refuse` refuses nothing until the leader has committed an
+    /// entry of its own term, and by then the older requests have been applied or truncated.
     pub(crate) fn write(&self, term: u64, entry: &Entry) {
         let hash = self.hash(entry);
         let mut written = self.0.written.lock();

@@ -223,9 +223,11 @@ impl Consensus {
         Ok(Some(verdict))
     }
 
-    /// Refuses a proposal, if that is safe. A refusal promises that the request has had no effect and never will. So
-    /// if an earlier attempt of the request may still be waiting in the log, this returns `Again`, and the caller
-    /// retries. If an earlier attempt was applied, this returns that attempt's result.
+    /// Refuses a proposal, if that is safe.
+    ///
+    /// A refusal promises that the request has had no effect and never will. But the request may be a retry. If an
+    /// earlier attempt may still be waiting in the log, this method returns `Again`, and the caller retries. If an
+    /// earlier attempt was applied, this method returns that attempt's result.
     fn refuse(&self, entry: &Entry, refusal: Refusal) -> LeaderDecision {
         if Mutant::RefuseBlindly.is_planted() {
             return LeaderDecision::Refused(refusal);
@@ -251,11 +253,11 @@ impl Consensus {
     async fn wait_for_leader(&self) {
         time::sleep(PAUSE).await;
         let mut leadership = self.leadership();
-        // If the node stops, this returns an error, and the caller's deadline ends the retries.
+        // `wait_for` fails if the node stops. The error can be ignored, because the caller's deadline ends the retries.
         let _ = leadership.wait_for(|lead| lead.leader.is_some()).await;
     }
 
-    /// Handles a proposal on the leader: checks policy again, sets the timestamp, and appends the entry.
+    /// Handles a proposal on the leader: checks again that it is allowed, sets the timestamp, and appends the entry.
     pub(crate) async fn propose_here(&self, proposal: ForwardedProposal) -> LeaderDecision {
         if !self.is_leader() {
             return LeaderDecision::Again;

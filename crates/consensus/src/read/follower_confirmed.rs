@@ -6,8 +6,10 @@
 //!                                              └ otherwise: a round of heartbeats, as for its own reads
 //! ```
 //! A round of heartbeats proves that a quorum still followed this leader after the reads began. So no later leader can
-//! have acknowledged a write before the reads began. The follower's vote proves the same, with one round trip instead
-//! of two. Neither proof depends on clocks.
+//! have acknowledged a write before the reads began.
+//!
+//! The follower's vote names the leader that it follows, so the vote gives the same proof. The read then takes one
+//! round trip instead of two. Neither proof depends on clocks.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +37,8 @@ impl FollowerConfirmation {
 }
 
 impl Consensus {
-    /// This node's vote. It is read from the Raft core, because openraft's metrics are updated late. They may name a
-    /// leader that this node has already voted to replace.
+    /// This node's vote, read from the Raft core. openraft's metrics are not used, because they lag and may still name
+    /// a leader that this node has already voted to replace.
     pub(crate) async fn vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| *state.vote_ref()).await.ok()
     }

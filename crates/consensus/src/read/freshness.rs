@@ -1,5 +1,5 @@
 //! Computes an upper bound on this node's staleness. The bound is the time since the last contact with the leader,
-//! plus the leader's own staleness.
+//! plus the leader's own staleness (the time since a quorum last responded to the leader).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ pub(crate) struct Freshness {
     /// The clock reading that each peer last reported.
     clocks: Arc<Mutex<BTreeMap<u64, u64>>>,
     started: Instant,
-    /// The clock's initial value. It is random, so that a reading from before a restart is not mistaken for a new one.
+    /// The value at which `clock_ms` starts counting.
+    /// It is random, so that a reading from before a restart is not mistaken for a new reading.
     start_ms: u64,
 }
 
@@ -97,7 +98,8 @@ impl Freshness {
         contacts.push_back(contact);
     }
 
-    /// The upper bound on staleness at `applied_index`. `None` if every contact has a higher commit index.
+    /// The upper bound on the staleness of a state that includes the log up to `applied_index`.
+    /// `None` if every contact has a higher commit index.
     pub(crate) fn staleness(&self, applied_index: u64) -> Option<Duration> {
         self.staleness_at(applied_index, time::now())
     }

@@ -24,8 +24,9 @@ use crate::network::channels::ChannelKind;
 /// The maximum number of readers that wait for one round.
 const WAITING_MAX: usize = 4096;
 const ROUND_LIMIT: Duration = Duration::from_secs(2);
-/// A round costs the cluster about as much as serving this many reads. After a round with at least this many readers,
-/// the loop pauses for one timer tick to batch more. A lone reader is never delayed.
+/// After a round with at least this many readers, the loop pauses for one timer tick, so that more readers can share
+/// the next round. A lone reader is never delayed. One round costs the cluster about as much as serving this many
+/// reads.
 const MANY: usize = 10;
 const REST: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -94,8 +95,8 @@ impl ReadQueue {
 impl ReadIndexTask {
     pub(crate) async fn run(mut self, consensus: Consensus) {
         let mut waiters = Vec::new();
-        // A reader that arrives during a round waits for the next one. A round that began before the read could miss a
-        // write that was acknowledged in between.
+        // A reader that arrives during a round waits for the next round. The current round could miss a write that was
+        // acknowledged after the round began but before the reader arrived.
         while self.waiting.recv_many(&mut waiters, WAITING_MAX).await > 0 {
             self.count.fetch_add(1, Ordering::Relaxed);
             let index = time::timeout(ROUND_LIMIT, consensus.round()).await.ok().flatten();

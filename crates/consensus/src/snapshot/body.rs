@@ -4,9 +4,10 @@
 //! before bootstrap:  State
 //! afterwards:        head | (length | piece)*          see docs/contributing/decisions/0022
 //! ```
-//! The State is split into pieces that are encoded separately. An older release, which does not know pieces, takes the
-//! head for a State of a later cluster version. Such a release therefore asks for an upgrade instead of reporting
-//! damage.
+//! The State is split into pieces that are encoded separately. The head is a small record that precedes the pieces.
+//!
+//! To an older release that does not support pieces, the head looks like a State of a later cluster version. Such a
+//! release therefore asks for an upgrade instead of reporting damage.
 
 use std::io::{self, Read, Write};
 
@@ -130,7 +131,8 @@ fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
     }
 }
 
-/// Classifies an error in assembling the pieces. It counts as damage only if the cluster version is supported.
+/// Classifies an error in assembling the pieces. The error counts as damage if this release supports the cluster
+/// version. Otherwise it means that another release wrote the data.
 fn unfit(cluster: &PartialCluster, why: InvalidPieces) -> BodyError {
     match release::check(cluster.version) {
         Ok(()) => BodyError::Damaged(why.to_string()),

@@ -11,7 +11,8 @@ pub(super) const MAGIC: &[u8; 8] = b"REEVESN1";
 /// The maximum plaintext size of a block. It is limited because vote and append requests must wait while a block is
 /// encoded for a peer. This crate's tests use a tiny size, so that even a small State spans several blocks.
 pub(super) const BLOCK_BYTES_MAX: usize = if cfg!(test) { 512 } else { 256 << 10 };
-/// The maximum size of an encrypted block. It applies to every release, whatever that release's `BLOCK_BYTES_MAX`.
+/// The maximum size of an encrypted block. Every release must stay within this limit, even if it uses a different
+/// `BLOCK_BYTES_MAX`.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The error number for an unreadable sector.

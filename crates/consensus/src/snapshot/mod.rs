@@ -106,7 +106,8 @@ impl SnapshotStore {
     }
 
     /// Writes a snapshot. Once the snapshot has its final name, the log entries that it covers may be purged. So
-    /// `before_rename` must flush all data that is derived from those entries, such as the archive.
+    /// `before_rename` must flush all data that is derived from those entries, such as this node's copy of the audit
+    /// log.
     pub(crate) fn write(
         &self,
         meta: &SnapshotMeta,
@@ -146,8 +147,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Handles an error that occurred while a snapshot was read for a peer. If the file is damaged, this keeps it as
-    /// evidence and marks a new snapshot as overdue.
+    /// Handles an error in reading a snapshot that was to be sent to a peer. If the file is damaged, keeps the file as
+    /// evidence and records that a new snapshot must be written.
     fn give_up(&self, path: &Path, why: io::Error) -> io::Error {
         if is_damage(&why) {
             self.owe();
@@ -167,7 +168,8 @@ impl SnapshotStore {
         self.owed.load(Ordering::Relaxed)
     }
 
-    /// A placeholder for a snapshot that cannot be made now. Opening it fails, so a sender retries after its backoff.
+    /// A placeholder for a snapshot that cannot be made now.
+    /// Its file does not exist, so an attempt to send it to a peer fails and is retried after a backoff.
     pub(crate) fn none(&self) -> (SnapshotMeta, SnapshotFile) {
         let path = self.folder.join("none");
         (SnapshotMeta::default(), SnapshotFile { path, _draft: None })

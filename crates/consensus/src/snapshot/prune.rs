@@ -22,7 +22,7 @@ use super::write::rest;
 use super::{KEEP, SnapshotStore, evidence_of, is_same};
 use crate::threads::in_background;
 
-/// The bytes that are freed between two pauses.
+/// A file is shrunk by this many bytes at a time, with a pause after each step.
 const FREED_AT_ONCE: u64 = 1 << 20;
 
 /// Counts the readers of each snapshot, so that no file is shrunk while it is read. Clones share the counts.
@@ -44,8 +44,10 @@ pub(super) struct ReaderGuard {
 }
 
 impl Readers {
-    /// Registers a reader. Call this before opening the file. Pruning removes the file's name first and then checks
-    /// for readers, so it could miss a reader that registers after opening the file.
+    /// Registers a reader. Call this before opening the file.
+    ///
+    /// Pruning first removes the file's name and then checks for readers. If a reader opened the file before it
+    /// registered, pruning could miss that reader and shrink the file during the read.
     pub(super) fn begin(&self, path: &Path) -> ReaderGuard {
         self.0.lock().entry(path.to_owned()).or_default().readers += 1;
         ReaderGuard { readers: self.clone(), path: path.to_owned() }
@@ -152,7 +154,7 @@ pub(crate) fn free_piece_by_piece(file: &File) -> io::Result<()> {
         let since = Instant::now();
         left -= FREED_AT_ONCE;
         file.set_len(left)?;
-        // Without a sync, the journal would merge many steps into one transaction.
+        // Without a sync, the file system would merge many steps into one journal transaction.
         file.sync_all()?;
         rest(since);
     }

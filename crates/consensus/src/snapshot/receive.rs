@@ -5,8 +5,8 @@
 //!        ▲                            │
 //!        └─ received part is kept ◄───┘ interrupted
 //! ```
-//! A node keeps at most one partial snapshot. Only the same sender can resume the transfer, and only with the same
-//! file. A new transfer cancels the current one.
+//! A node keeps at most one partial snapshot. A transfer can be resumed only by the node that began it, and only with
+//! the same file. A new transfer cancels the current one.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,7 +40,8 @@ pub(crate) struct TransferId {
     pub(crate) meta: SnapshotMeta,
 }
 
-/// Receives one snapshot at a time. Clones share the slot for the partial snapshot.
+/// Receives one snapshot at a time.
+/// A partly received snapshot is kept in `slot`, which all clones of the receiver share.
 #[derive(Clone, Default)]
 pub(crate) struct SnapshotReceiver {
     slot: Arc<Mutex<Option<PartialSnapshot>>>,

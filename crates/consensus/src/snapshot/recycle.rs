@@ -1,4 +1,4 @@
-//! Recycles an old snapshot's file: the next snapshot overwrites it.
+//! Keeps an old snapshot's file as a spare, so that the next snapshot can overwrite it instead of growing a new file.
 //!
 //! When a file grows, its metadata changes. Each flush of such a file needs a commit of the file system's journal,
 //! which delays the flushes of the Raft log. Preallocation does not help, because writing to preallocated space
@@ -28,8 +28,8 @@ impl SnapshotStore {
         Ok(is_kept)
     }
 
-    /// Opens the file for a draft. Uses the spare file, which still has its old content. If there is no spare file,
-    /// creates a new file.
+    /// Opens the temporary file (the draft) to which a new snapshot is written. If there is a spare file, reuses it
+    /// without clearing its old content. Otherwise creates a new file.
     pub(super) fn file_for(&self, draft: &Path) -> io::Result<File> {
         match fs::rename(self.folder.join(SPARE), draft) {
             Ok(()) => OpenOptions::new().write(true).open(draft),
@@ -38,7 +38,7 @@ impl SnapshotStore {
     }
 }
 
-/// Truncates a file at its current position, since a recycled file may be longer.
+/// Truncates a file at its current position, since a recycled file may be longer than the new snapshot.
 pub(super) fn end_here(mut file: &File) -> io::Result<()> {
     let end = file.stream_position()?;
     if file.metadata()?.len() > end {

@@ -19,14 +19,14 @@ use crate::types::SnapshotMeta;
 /// The writer syncs and pauses after this many bytes. The Raft log is on the same disk, so its flushes must wait while
 /// the snapshot's data is written.
 const BYTES_AT_ONCE: usize = 256 << 10;
-/// The bytes written between two yields of the CPU: about 0.1 ms of encoding.
+/// The writer yields the CPU after this many bytes, which take about 0.1 ms to encode.
 const PIECE_BYTES: usize = 32 << 10;
 /// A pause lasts `REST` times as long as the sync before it, up to `REST_MAX`.
 const REST: u32 = 2;
 const REST_MAX: Duration = Duration::from_millis(50);
 
 impl SnapshotStore {
-    /// Starts a new draft.
+    /// Starts a new snapshot in a temporary file (a draft).
     pub(crate) fn writer(&self, meta: &SnapshotMeta) -> io::Result<Writer> {
         // A snapshot may arrive from the leader while this node writes its own, so each draft has a unique name.
         let number = self.drafts.fetch_add(1, Ordering::Relaxed);

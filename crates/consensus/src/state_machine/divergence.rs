@@ -77,7 +77,9 @@ pub(crate) enum DataDirFault {
     RolledBack(u64),
 }
 
-/// The fields read back from the marker file. Older releases wrote no `flaw`, and marked only diverged directories.
+/// The fields that are read from the marker file, which keeps a faulty data directory from being used again.
+///
+/// A marker from an older release has no `flaw` field. Such a marker always means that the directory has diverged.
 #[derive(Deserialize)]
 struct FaultMarker {
     flaw: DataDirFault,
@@ -255,8 +257,8 @@ impl Consensus {
         }
     }
 
-    /// Records when the last divergence was found. The leader's status, sent at `sent_at`, gives the age of that
-    /// divergence.
+    /// Records when the last divergence was found, according to the leader's status.
+    /// The divergence was found `age_ms` before `sent_at`, the time when the leader sent the status.
     pub(crate) fn hear_differed(&self, age_ms: Option<u64>, sent_at: Instant) {
         let at = age_ms.and_then(|ms| sent_at.checked_sub(Duration::from_millis(ms)));
         if let Some(at) = at {

@@ -69,8 +69,8 @@ impl SharedState {
     }
 }
 
-/// Whether both States give agents the same work. The operations and the groups determine an agent's orders, and the
-/// principals determine its permissions.
+/// Whether the parts of the State that affect agents are unchanged. The operations and the groups determine what an
+/// agent must do, and the principals determine what it is allowed to do.
 fn is_same_work(before: &State, after: &State) -> bool {
     before.operations.ptr_eq(&after.operations)
         && before.groups.ptr_eq(&after.groups)
@@ -132,7 +132,8 @@ impl StateMachine {
         self.disk = Some(disk);
     }
 
-    /// Sets the tracker from which applied requests are removed.
+    /// Sets the tracker of in-flight requests. The state machine removes each request from the tracker after publishing
+    /// the request's result.
     pub(crate) fn settle(&mut self, under_way: InFlightRequests) {
         self.under_way = under_way;
     }
@@ -167,8 +168,7 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Stops the node if the error means that another release wrote the State. An undecodable entry stops the node in
-    /// the same way.
+    /// Stops the node if the error means that another release wrote the snapshot and this release cannot read it.
     fn stop_if_unknown(&self, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::Unsupported {
             self.fatal.raise(&error.to_string());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// When there are more waiters than this, a cleanup removes the cancelled waiters.
+/// Cancelled waiters are cleaned up only when the total number of waiters exceeds this limit.
 const GIVEN_UP_MAX: usize = 4_096;
 
 /// A monotonic counter that tasks can wait on.

@@ -3,7 +3,8 @@
 //! ```text
 //! middleware (authenticate, apply limits) ─► parse ─► authorize (policy) ─► propose or read ─► respond
 //! ```
-//! This module does not implement commands, and does not refer to the libraries that implement consensus.
+//! Handlers only propose commands, and the state machine applies them. This module never uses the consensus libraries
+//! directly.
 
 mod context;
 mod enrollment;
@@ -79,8 +80,9 @@ pub enum Error {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// Builds gRPC reflection for the services of port 7400. The services are listed by name, because the descriptors also
-/// include the peer service, which this port does not serve.
+/// Builds gRPC reflection for the services of the API port (7400). Each service is registered by name. Otherwise
+/// reflection would list every service in the descriptors, including the node-to-node service, which this port does
+/// not serve.
 fn reflection() -> tonic_reflection::server::Builder<'static> {
     let public = reeve_proto::Rpc::ALL.iter().filter_map(|rpc| rpc.path().split('/').nth(1));
     let services: std::collections::BTreeSet<&str> = public.chain(["grpc.health.v1.Health"]).collect();
@@ -90,7 +92,8 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
     services.into_iter().fold(builder, |builder, name| builder.with_service_name(name))
 }
 
-/// Builds the routes for all services of port 7400. The server must attach the peer's identity to each connection.
+/// Builds the routes for all services of the API port (7400). The server must attach the client's identity, a `Peer`,
+/// to each connection.
 ///
 /// Once `shutdown` is cancelled, open-ended calls end; other calls run to completion.
 pub fn routes(node: NodeContext, options: Options, shutdown: CancellationToken) -> Result<Routes, Error> {

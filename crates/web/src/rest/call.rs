@@ -1,4 +1,4 @@
-//! Makes a route's gRPC call through the gateway, and turns its answer into an HTTP response.
+//! Makes a route's gRPC call through the gateway, and turns the gRPC response into an HTTP response.
 
 use std::convert::Infallible;
 use std::io;
@@ -80,7 +80,8 @@ fn line(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
     Ok(text)
 }
 
-/// Writes one line for each message. The HTTP status has already been sent, so an error becomes the last line.
+/// Streams each message as one line of JSON. If the stream fails, the error is written as the last line, because the
+/// HTTP status has already been sent.
 fn json_lines(route: &'static Route, stream: Streaming<DynamicMessage>) -> Response {
     let lines = stream.map(move |item| {
         let text = item.and_then(|message| line(&message));

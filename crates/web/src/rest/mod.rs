@@ -53,8 +53,8 @@ pub(crate) use error::ApiError;
 const LARGE_BODIES_MAX: usize = 16;
 /// A schema push lists every file of a channel, so the size limit of its body is multiplied by this factor.
 const PUSH_FACTOR: usize = 4;
-/// The size limit of a body with masking rules is multiplied by this factor. The rules name every column, and are
-/// three times as large in JSON as in protobuf.
+/// If a request contains masking rules, the size limit of its body is multiplied by this factor. Masking rules are
+/// large because they name every column, and they take three times as much space in JSON as in protobuf.
 const RULES_FACTOR: usize = 10;
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi().to_string());
@@ -202,8 +202,8 @@ fn check_content_type(headers: &HeaderMap, body: &[u8]) -> Result<(), ApiError> 
     Err(ApiError::with_http(StatusCode::UNSUPPORTED_MEDIA_TYPE, status))
 }
 
-/// Some calls accept a tenant's id but not its slug. If the path of such a call has a slug, replaces the slug with the
-/// id.
+/// If the URL path names a tenant by its slug but the gRPC call accepts only an id, looks up the id and puts it in
+/// `message`.
 async fn replace_slug(
     route: &Route,
     message: &mut DynamicMessage,

@@ -52,9 +52,9 @@ const RENAMES: &[(&str, &str)] = &[
     ("AccessService.WhoAmI", "GetCaller"),
 ];
 
-/// The only field that REST omits. If a caller asked for a revision that the node never reaches, the request would
-/// hang until it timed out, and the node would seem to have failed. A caller that must see its own changes can use a
-/// linearizable read instead.
+/// The only proto field that the REST API omits. The field makes a read wait until the node reaches a given revision.
+/// If the node never reached that revision, the request would time out, and the node would seem to have failed. A
+/// caller that must see its own changes can use a linearizable read instead.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 
 /// The descriptors of the protos, with their comments.

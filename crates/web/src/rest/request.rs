@@ -172,7 +172,7 @@ fn from_query(field: &FieldDescriptor, texts: &[String]) -> Result<Json, &'stati
     }
     match texts {
         _ if field.is_list() => Ok(texts.iter().map(|text| from_text(&kind, text)).collect()),
-        // A message without fields is a flag.
+        // A message type without fields acts as a flag: `true` sends the empty message, and `false` omits it.
         [text] if kind.as_message().is_some_and(|message| message.fields().len() == 0) => {
             match text.as_str() {
                 "true" => Ok(Json::Object(Map::new())),

@@ -13,7 +13,8 @@ use super::table;
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 pub(super) const IF_MATCH: &str = "If-Match";
 
-/// The parsed routes. A row that does not parse is skipped here, and fails a test.
+/// The parsed routes. A row that does not parse is skipped here. The test `every_row_is_valid_and_reachable` catches
+/// such a row.
 pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let rows = table::ROUTES.iter();
     rows.filter_map(|(rpc, row)| Route::parse(*rpc, row).ok()).collect()
@@ -38,7 +39,7 @@ pub(super) struct Route {
 pub(super) struct Parameter {
     pub name: String,
     pub place: Place,
-    /// The fields of the nested messages that contain `field`, outermost first.
+    /// If `field` is in a nested message, these are the fields that lead to that message, outermost first.
     pub parents: Vec<FieldDescriptor>,
     pub field: FieldDescriptor,
     /// Whether the request's body must include this parameter.
@@ -168,7 +169,8 @@ impl Route {
         Ok(())
     }
 
-    /// Adds a field to the query. A message's fields are written with dots, as in `claim.key`.
+    /// Adds a query parameter for a field. If the field is a nested message, each inner field becomes a parameter with
+    /// a dotted name, such as `claim.key`.
     fn add_to_query(&mut self, name: &str, target: &str, field: &FieldDescriptor) -> Result<(), String> {
         let Kind::Message(message) = field.kind() else {
             return self.add(name, Place::Query, target);
@@ -300,8 +302,8 @@ mod tests {
 
     #[test]
     fn a_put_requires_the_fields_that_it_replaces() {
-        // These calls need no required field. Omitting a field cannot clear their value: only `unpin` or `withdraw`
-        // can.
+        // These calls are exempt because an omitted field cannot clear the stored value by accident. To clear the
+        // value, the caller must send `unpin` or `withdraw`.
         let exempt = [Rpc::MigrationPinTenant, Rpc::EncryptionAttestEncryption];
         for route in ROUTES.iter().filter(|route| route.method == Method::PUT) {
             let requires = route.parameters.iter().any(|known| known.is_required);

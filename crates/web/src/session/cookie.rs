@@ -17,7 +17,8 @@ pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "Same
 /// Ties the identity provider's response to the browser that started the sign-in. The cookie is `Lax`, because the
 /// response arrives from another site.
 pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
-/// Remembers the page that the user asked for, to show it after they sign in with a link from `reeve console`.
+/// Remembers the page that the user asked for. The user is taken to that page after signing in with a link from `reeve
+/// console`.
 pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
 /// Holds the reason why single sign-on failed. If the reason were in the URL, another site could make the sign-in page
 /// show any text.

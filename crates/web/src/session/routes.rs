@@ -150,8 +150,8 @@ fn sso_failed(sessions: &Sessions, status: &tonic::Status, destination: Destinat
     with_cookies(vec![cookie], Rejection::SignIn(Some(notice), destination))
 }
 
-/// Adds cookies to a response. Because the URL or the cookies hold secrets, it also forbids the browser to cache the
-/// response or to send the URL as a referrer.
+/// Adds cookies to a response. Also adds headers that forbid the browser to cache the response or to send the URL as a
+/// referrer, because the URL or the cookies hold secrets.
 fn with_cookies(cookies: Vec<String>, response: impl IntoResponse) -> Response {
     let private = [(CACHE_CONTROL, "no-store"), (REFERRER_POLICY, "no-referrer")];
     let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));

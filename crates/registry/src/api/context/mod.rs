@@ -47,8 +47,8 @@ use reeve_consensus::{Committed, PublishedState, ReadConsistency, ReadView, Remo
 /// After this long without contact with a quorum, a node marks its responses as stale, even if the caller set no
 /// staleness bound.
 const FRESH_MAX: Duration = Duration::from_secs(10);
-/// When a node does not know a certificate's principal yet, it catches up with one linearizable read. This is the
-/// timeout of that read.
+/// When a node does not know a certificate's principal yet, the node makes one linearizable read to update its State.
+/// This is the timeout of that read.
 const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of times that a command is proposed. A command is checked and proposed again if the policies
 /// changed between the check and the commit.
@@ -175,7 +175,8 @@ impl HandlerContext {
         Ok((call, wire))
     }
 
-    /// Returns `checked`, the result of a rate or concurrency check. If it is a rejection, counts it in the metrics.
+    /// Counts a rejection in the metrics if `checked`, the result of a rate or concurrency check, is an error. Returns
+    /// `checked` unchanged.
     pub(super) fn counted<T>(&self, class: LimitClass, checked: Result<T, Status>) -> Result<T, Status> {
         if checked.is_err() {
             self.node.metrics.too_much(class.as_str());
@@ -183,8 +184,9 @@ impl HandlerContext {
         checked
     }
 
-    /// Checks that the caller is known and its role allows the action. If the caller is unknown, catches up first: this
-    /// node may not have applied a recent enrollment.
+    /// Checks that the caller is known and that its role allows the action. A caller may be unknown only because this
+    /// node has not yet applied its enrollment. For an unknown caller, the check is therefore repeated after a
+    /// linearizable read.
     pub(super) async fn recognise(&self, call: &AdmittedCall) -> Result<(), Status> {
         match policy::authorize_role(&self.state(), &call.caller, call.action()) {
             Ok(_) => Ok(()),
@@ -204,7 +206,8 @@ impl HandlerContext {
         StateView(self.node.consensus.published())
     }
 
-    /// Returns the current State if it satisfies `holds`; otherwise makes a linearizable read.
+    /// Returns the current State if the predicate `holds` is true for it. Otherwise returns the State from a
+    /// linearizable read.
     pub(super) async fn state_with(
         &self,
         call: &AdmittedCall,
@@ -239,9 +242,9 @@ impl HandlerContext {
         })
     }
 
-    /// Awaits a future that consensus completes, normally through the `WakerRelay`. A forwarded call bypasses the
-    /// relay. Such a call runs on the consensus thread and must not depend on the API thread, where the relay's task
-    /// runs.
+    /// Awaits a future that the consensus thread completes. The wake-up normally goes through the `WakerRelay`, whose
+    /// task runs on the API thread. A forwarded call bypasses the relay, because such a call runs on the consensus
+    /// thread and must not depend on the API thread.
     async fn wait<F: Future + Unpin>(&self, call: &AdmittedCall, work: F) -> F::Output {
         match call.is_forwarded {
             true => work.await,
@@ -319,7 +322,7 @@ impl HandlerContext {
         self.wait(call, proposed).await.map_err(unavailable)
     }
 
-    /// Proposes a node's removal while the caller holds the removal permit.
+    /// Proposes a node's removal. The calling handler must hold the permit from `removal_permit`.
     pub(super) async fn propose_with_permit(
         &self,
         call: &AdmittedCall,

@@ -31,7 +31,8 @@ impl HandlerContext {
         if matches!(permit.check_policies(&self.state(), call.rpc, intent.command()), Ok(None)) {
             return Ok(());
         }
-        // Catch up first, because this node may not have applied a recent approval or a recent removal of a policy.
+        // Check again after a linearizable read, because this node may not have applied a recent approval or a recent
+        // removal of a policy.
         let state = self.read(call, ReadConsistency::Linearizable).await?.state;
         let Some(need) = permit.check_policies(&state, call.rpc, intent.command())? else {
             return Ok(());

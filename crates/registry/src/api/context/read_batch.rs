@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// If a batch had at least this many guests, the next batch stays open until the runtime's timer ticks (within a
-/// millisecond). At that load it pays to wait for more reads, because a round of consensus costs about as much as
-/// sending this many responses. At lower load, a read does not wait for the timer.
+/// millisecond). A round of consensus costs about as much as sending this many responses, so under that load it is
+/// worth waiting for more reads to share the round. Under lower load, a read does not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 
@@ -78,8 +78,9 @@ impl<T> Clone for ReadBatcher<T> {
 }
 
 impl<T: Clone> ReadBatcher<T> {
-    /// Returns the result of this call's `ask`, or the result of the host's `ask`. The host's `ask` always starts
-    /// after this call began. If the host fails or is dropped, each guest runs its own `ask`.
+    /// Performs a read, in a batch if possible. `ask` is the future that sends the request to consensus. A guest gets
+    /// the result of the host's `ask`, which always starts after the guest joined. If the host fails or is dropped,
+    /// each guest runs its own `ask`.
     ///
     /// `ask` must do nothing until it is polled, and must finish by the deadline.
     pub(crate) async fn answer<E>(

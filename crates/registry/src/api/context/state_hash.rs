@@ -1,6 +1,6 @@
 //! Computes and caches the hash of State, one computation at a time.
 //!
-//! At most two computations serve any number of concurrent requests, even if the State changes in the meantime.
+//! Any number of concurrent requests need at most two computations in total, even if the State keeps changing.
 //!
 //! ```text
 //! ask ─► cached hash is recent enough? ─► return it
@@ -141,7 +141,7 @@ mod tests {
             assert!(request.await.unwrap_err().is_cancelled());
         }
         let last = tokio::spawn(async move { hashes.of(&after(4), || after(4)).await.unwrap() });
-        // The test expects that no second computation starts, so it can only wait for a timeout.
+        // No second computation should start. The only way to check this is to wait until a timeout expires.
         let second = tokio::task::block_in_place(|| begins.recv_timeout(Duration::from_millis(300)));
         assert!(second.is_err(), "a second computation started while the first was still running");
         go.send(()).unwrap();

@@ -4,8 +4,8 @@
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
 //! ```
-//! When another thread wakes a task, the runtime polls that task only once its local queue is empty. A finished call
-//! puts its connection's task in the local queue. Without the relay, the connection would therefore send each response
+//! The runtime polls the tasks in its local queue before any task that another thread woke. A call that finishes puts
+//! its connection's task in the local queue. Without the relay, the connection would therefore send each response
 //! before the next call runs. Each response would cost a TLS record and a system call on both sides.
 
 use std::future::poll_fn;

@@ -52,8 +52,8 @@ pub(crate) async fn postgres(
     issue(ctx, call, principal, csr, Usage::Postgres { hosts }).await
 }
 
-/// Signs the certificate of a session, and returns it with its hash. No audit record is written here: the certificate
-/// is useless until the session is committed, and that commit writes the record.
+/// Signs the certificate for a person's sign-in session, and returns the certificate with its hash. No audit record is
+/// written here. The certificate is useless until the session is committed, and that commit writes the audit record.
 pub(crate) async fn for_session(
     ctx: &HandlerContext,
     call: &AdmittedCall,

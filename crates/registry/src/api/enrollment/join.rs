@@ -81,8 +81,8 @@ impl PresentedToken {
     }
 }
 
-/// Lets a node rejoin under a new id without an admin. The node generates its own join token, and presents the
-/// certificate of its former id. This function registers that token and returns the former id.
+/// Lets a node rejoin under a new id without an admin's help. The node generates its own join token, and authenticates
+/// with the certificate of its former id. This function registers the token and returns the former id.
 ///
 /// If the former id was already removed from the cluster, nothing is registered. The node can then join only if an
 /// earlier attempt registered the token, or if an admin creates a token.

@@ -3,8 +3,8 @@
 //! ```text
 //! network ─► LimitedBody: declared too long? ─► bytes within the limit? ─► in time? ─► tonic ─► handler
 //! ```
-//! A request's bytes count against the limit until the request is answered. In a stream, a message's bytes count only
-//! until the message has fully arrived.
+//! A request's bytes count as in flight until the request is answered. In a stream, a message's bytes count only until
+//! the message has fully arrived.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -103,8 +103,8 @@ impl LimitedBody {
         weight.lock().resize(size).map_err(|full| refuse(full, CALL_PAUSE))
     }
 
-    /// Whether the timeout has expired. Always false if the body has never had to wait for data, which saves reading
-    /// the clock.
+    /// Whether the timeout has expired. If the body has never had to wait for data, returns false without reading the
+    /// clock.
     fn is_late(&self) -> bool {
         self.alarm.is_some() && self.until.is_some_and(|until| Instant::now() >= until)
     }
@@ -160,7 +160,7 @@ struct MessageFraming {
 }
 
 impl MessageFraming {
-    /// Consumes the next bytes. Returns false if they declare a message longer than `most`.
+    /// Consumes the next bytes. Returns false if a length prefix declares a message longer than `most` bytes.
     fn take(&mut self, mut chunk: &[u8], most: usize) -> bool {
         while let Some(first) = chunk.first() {
             if self.held < HEAD_BYTES {

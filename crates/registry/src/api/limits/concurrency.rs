@@ -31,8 +31,9 @@ use crate::config::Limits;
 pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(100);
 /// The retry delay for streams and connections, which are long-lived.
 const STREAM_PAUSE: Duration = Duration::from_secs(2);
-/// An agent has one replication report and one `GetAdmission` call in flight. The other permits are for calls that the
-/// agent has abandoned but that are still running.
+/// The maximum number of concurrent replication calls from one agent. An agent normally needs two permits, one for its
+/// replication report and one for `GetAdmission`. The remaining permits cover calls that the agent has abandoned but
+/// that are still running.
 const REPLICATION_CALLS_PER_AGENT: usize = 16;
 /// The maximum size of a request that carries schema files or masking rules.
 const PUSH_BYTES: PermitLimit = PermitLimit {
@@ -292,8 +293,8 @@ pub(crate) fn refuse_connection(full: LimitReached) -> Status {
 }
 
 impl CallPermit {
-    /// Applies the body limits for this kind of call. The request's bytes stay reserved until the request is answered.
-    /// For an open-ended call, they stay reserved only until they are read.
+    /// Applies the body limits for this kind of call. The request's bytes count against the byte limit until the
+    /// request is answered. For an open-ended call, the bytes count only until they are read.
     pub(crate) fn let_in(&mut self, request: Request) -> Request {
         if let Some(answer) = &mut self.answer {
             answer.leaves_by(request.extensions().get::<Peer>());
@@ -307,7 +308,7 @@ impl CallPermit {
 
     /// Releases the request's bytes, but holds the call's permit until the response is sent or the caller disconnects.
     pub(crate) fn hold(self, response: Response) -> Response {
-        // An error response has only headers.
+        // An error response has only headers, so there is no body to hold the permit.
         if response.body().is_end_stream() {
             return response;
         }

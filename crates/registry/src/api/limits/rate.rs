@@ -17,7 +17,7 @@ use crate::config::{Rate, Rates};
 /// The maximum number of buckets per class. Above this number, idle buckets are evicted. If too many buckets remain,
 /// the call that triggered the eviction is rejected.
 const KEYS_MAX: usize = 100_000;
-/// The buckets are counted once in this many calls.
+/// The number of calls between two checks of the bucket count against `KEYS_MAX`.
 const COUNT_EVERY: u64 = 1_024;
 
 /// The class of a call. When a limit rejects the call, the metrics count the rejection under this class.
@@ -124,8 +124,8 @@ impl<K: Hash + Eq + Clone> Buckets<K> {
         }
     }
 
-    /// Evicts idle buckets when there are too many buckets. They are counted only rarely, because counting locks every
-    /// shard of the map.
+    /// Evicts idle buckets when there are too many buckets. The buckets are counted only once per `COUNT_EVERY` calls,
+    /// because counting them takes the lock of every shard of the map.
     fn bound(&self) -> Result<(), Status> {
         let calls = self.calls.fetch_add(1, Ordering::Relaxed);
         if !calls.is_multiple_of(COUNT_EVERY) || self.buckets.len() <= KEYS_MAX {

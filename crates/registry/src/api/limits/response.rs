@@ -5,7 +5,8 @@
 //!                             └ RESOURCE_EXHAUSTED         └ not sent in time: the connection is closed
 //! ```
 //! HTTP/2 buffers an entire response, however small the caller's flow-control window is. A response can therefore stay
-//! in memory after its call has finished. For that reason, the response's bytes hold the permits.
+//! in memory after its call has finished. For that reason, the response's buffer owns the permits, and releases them
+//! when it is dropped.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -107,7 +108,7 @@ impl<T> AsRef<[u8]> for GuardedBytes<T> {
     }
 }
 
-/// A response body of one message, which arrives as one chunk.
+/// The body of a response that has a single message. The inner body yields that message as one chunk.
 struct CountedBody {
     body: Body,
     answer: Option<(ResponseLimits, KeyedPermit<Arc<str>>)>,

@@ -46,8 +46,8 @@ const DETAILS: &str = "grpc-status-details-bin";
 /// The path prefix of health checks. They need no authentication, because load balancers present no certificate.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// A call that the middleware has admitted. Handlers take this value from the request's extensions, and reject the
-/// request if it is missing.
+/// A call that the middleware has admitted. Handlers take this value from the request's extensions, and reject a
+/// request that lacks it.
 #[derive(Clone, Debug)]
 pub(crate) struct AdmittedCall {
     pub rpc: Rpc,
@@ -55,7 +55,8 @@ pub(crate) struct AdmittedCall {
     pub deadline: Instant,
     /// Links the audit record to the caller's trace. Empty if the caller sent no trace id.
     pub trace_id: String,
-    /// The reason that the caller gave in a write's metadata. It goes into the audit record and is shown to approvers.
+    /// The caller's reason for a write, from the gRPC metadata. The reason goes into the audit record and is shown to
+    /// approvers.
     pub reason: String,
     /// Whether another node received the call and forwarded it to this one.
     pub is_forwarded: bool,
@@ -162,7 +163,7 @@ async fn serve(ctx: &HandlerContext, rpc: Rpc, request: Request, next: Next) -> 
     })
 }
 
-/// Copies the reason from a write's metadata into its `AdmittedCall`.
+/// Copies the caller's reason for a write from the gRPC metadata into the request's `AdmittedCall`.
 fn with_reason(ctx: &HandlerContext, mut request: Request) -> Result<Request, Status> {
     if !request.headers().contains_key(audit_reason::KEY) {
         return Ok(request);

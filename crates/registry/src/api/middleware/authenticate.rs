@@ -26,8 +26,9 @@ use reeve_consensus::ReadConsistency;
 
 /// The prefix of an API token, which has the form `rvt_<name>_<secret>`.
 pub(crate) const TOKEN_PREFIX: &str = "rvt_";
-/// When this node does not know a secret, it catches up with a linearizable read, which needs a leader. If there is no
-/// leader, the node waits this long for an election. Otherwise the call's own deadline applies.
+/// When this node does not recognize a credential, it updates its State with a linearizable read. That read needs a
+/// leader. If no leader is known, the node waits at most this long for an election. If a leader is known, the call's
+/// own deadline applies.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -62,7 +63,8 @@ pub(super) async fn authenticate(
     Ok(call)
 }
 
-/// Finds the owner of a credential. It also finds a revoked or expired token, so that the refusal can name the token.
+/// Finds the owner of a credential. Succeeds even for a revoked or expired token, so that the later check that refuses
+/// the token can name it.
 fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Caller> {
     let (principal, secret_hash, at) = match credential {
         Credential::Token(text) => {
@@ -127,7 +129,7 @@ pub(super) async fn while_valid(
         response = run => response,
         status = &mut ended => return status.into_http(),
     };
-    // An error has only headers.
+    // An error response has only headers, so there is no stream to close later.
     if response.headers().contains_key("grpc-status") {
         return response;
     }

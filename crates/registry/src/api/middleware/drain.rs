@@ -1,4 +1,4 @@
-//! Ends long-lived streams at shutdown, with a status that sends the caller to another node.
+//! Ends long-lived streams at shutdown, with a status that asks the caller to retry on another node.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,5 +1,5 @@
-//! Forwards calls to the leader. Some calls can run only on the leader, so the node that receives such a call passes
-//! it on unchanged.
+//! Forwards calls to the leader. Some calls can run only on the leader. Any other node that receives such a call
+//! forwards it unchanged.
 //!
 //! ```text
 //! caller ─► this node: authorize ─► ForwardedCall ─► the leader: same handler, same checks ─► response ─► caller
@@ -49,8 +49,8 @@ impl HandlerContext {
     /// Runs a call on the leader. If the leader changes or does not respond, retries until the deadline. The call may
     /// therefore run twice.
     ///
-    /// After a leader change, `is_done` is called with the new leader's id. `is_done` must return true if this call
-    /// requested that leader change. The call then succeeds without a retry.
+    /// After a leader change, `is_done` is called with the new leader's id. `is_done` must return true if the purpose
+    /// of the call was to cause that change, as in a leadership transfer. The call then succeeds without a retry.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -153,8 +153,8 @@ impl ForwardedCallExecutor {
 
 #[tonic::async_trait]
 impl ForwardedCallHandler for ForwardedCallExecutor {
-    /// Executes a forwarded call. The leader trusts the caller's identity that the forwarding node reports, as it does
-    /// for a forwarded proposal. The leader checks everything else itself.
+    /// Executes a forwarded call. As with a forwarded proposal, the leader trusts the forwarding node to identify the
+    /// caller. The leader checks everything else itself.
     async fn carry(&self, forwarded: ForwardedCall) -> Result<Vec<u8>, Status> {
         let unknown = || Status::unimplemented(format!("{} cannot be forwarded", forwarded.rpc));
         let rpc = Rpc::from_path(&forwarded.rpc).ok_or_else(unknown)?;

@@ -5,8 +5,8 @@
 //! ```
 //! Ignoring a field could change the meaning of a write. For example, a dry run could be executed for real.
 //!
-//! Reads, and reports from programs such as agents, must work across releases. Unknown fields in these calls are
-//! ignored.
+//! Unknown fields are ignored in read requests, and in the reports that agents and other programs send. These calls
+//! must work even when the caller runs a later release.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,9 @@ use crate::api::request::descriptors;
 
 /// prost's recursion limit. The decoder rejects messages that are nested deeper.
 const DEPTH_MAX: usize = 100;
-/// If a request has this field, its nested messages are not checked. They may hold fields that the client read from a
-/// newer node. These unknown fields are harmless, because only the fields in the mask are applied.
+/// If a request has this field, its nested messages are not checked. The client may have read those messages from a
+/// node with a later release, so they may contain unknown fields. Such fields are harmless, because only the fields in
+/// the mask are applied.
 const MASK: &str = "update_mask";
 
 /// Buffers a write request, and returns it if this node knows all its fields.

@@ -58,7 +58,8 @@ pub(crate) fn of(rpc: Rpc, message: &[u8]) -> Option<Fields> {
         let secrets = fields.iter_mut().filter(|(name, _)| SECRETS.contains(&name.as_str()));
         secrets.for_each(|(_, secret)| *secret = "***".into());
     });
-    // The approver must see where the rows are sent, but must not see the credentials in the sink's URL.
+    // `sink_url` is where a change stream sends its rows. The approver must see that destination, but not the
+    // credentials in the URL.
     if let Some(url) = value.get_mut("sink_url") {
         let sink = super::sink::parse(url.as_str().unwrap_or_default());
         *url = sink.map_or_else(|_| "***".to_owned(), |sink| sink.shown).into();

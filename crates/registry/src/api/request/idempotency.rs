@@ -6,13 +6,13 @@ use reeve_domain::{RequestId, Stamp, digest};
 use reeve_proto::{CanonicalRequest, Rpc};
 use uuid::Uuid;
 
-/// The maximum age of a request id that contains a timestamp. Responses are kept for a day. The limit is one hour
-/// less, because a caller's clock may be an hour off.
+/// The maximum age of a request id that contains a timestamp. This is one hour less than the day for which responses
+/// are kept, because the timestamp comes from the caller's clock, which may be an hour off.
 const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 
 /// Builds the key under which a write's response is stored. Every write needs a key.
 ///
-/// A request id with too old a timestamp is rejected. The request may have run already, and its stored response may
+/// A request id is rejected if its timestamp is too old. The request may have run already, and its stored response may
 /// have expired. Accepting the id could then run the request twice.
 pub(crate) fn key<R: CanonicalRequest>(rpc: Rpc, request: &R, now: Stamp) -> Result<Key, BadField> {
     let id = RequestId::parse(request.request_id()).map_err(|error| BadField::new("request_id", error))?;

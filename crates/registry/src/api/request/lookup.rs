@@ -57,8 +57,8 @@ pub(crate) async fn permit_for(
     Ok((id, permit))
 }
 
-/// The `confirm` field for a command that must repeat the tenant's slug. A dry run may leave the field empty, and the
-/// slug is then filled in.
+/// Returns the value for a command's `confirm` field, in which the caller must repeat the tenant's slug. If a dry run
+/// leaves the field empty, returns the slug.
 pub(crate) fn confirmation(state: &State, tenant: &TenantId, given: String, is_dry_run: bool) -> String {
     match deleted::slug_of(state, tenant) {
         Ok(slug) if is_dry_run && given.is_empty() => slug.to_string(),

@@ -13,7 +13,7 @@ use reeve_domain::digest;
 
 /// The page size if the request sets none.
 const SIZE_DEFAULT: usize = 100;
-/// The largest page size; larger requests are capped.
+/// The largest page size. A request for more entries gets only this many.
 const SIZE_MAX: usize = 1000;
 const BINDING_BYTES: usize = 16;
 

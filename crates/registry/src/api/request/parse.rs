@@ -1,4 +1,4 @@
-//! Validates request fields that only the API reads; `reeve_convert` parses the rest.
+//! Validates the request fields that only the API handlers use. The `reeve_convert` crate parses the other fields.
 
 use std::time::Duration;
 
@@ -99,7 +99,8 @@ pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
     if pem.len() > CSR_BYTES_MAX {
         return Err(BadField::new(field, "must be a PEM certificate request of at most 8 KiB"));
     }
-    // Check the request now, because the join token is spent before the certificate is signed.
+    // Reject an invalid certificate request here. By the time the certificate is signed, the join token has already
+    // been used up.
     ca::check_request(pem).map_err(|error| BadField::new(field, error))
 }
 
@@ -134,7 +135,7 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     }
 }
 
-/// Checks that the request's `confirm` field repeats the target of the action. This is required for actions that are
+/// Checks that the request's `confirm` field names the target of the action. This is required for actions that are
 /// irreversible or affect many tenants. A dry run may leave the field empty.
 pub(crate) fn confirmed(given: &str, wanted: &str, what: &str, is_dry_run: bool) -> Result<(), Status> {
     match given == wanted || (is_dry_run && given.is_empty()) {

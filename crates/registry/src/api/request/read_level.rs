@@ -13,7 +13,7 @@ use crate::api::context::StateRead;
 use crate::api::status;
 pub(crate) use reeve_consensus::ReadConsistency;
 
-/// The default staleness bound for reads that are also served without a quorum.
+/// The default staleness bound for the reads that a node still serves when it cannot reach a quorum.
 pub(crate) const BOUND_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a node keeps serving bounded reads after it loses contact with a quorum. The responses are marked as stale.
 const STALE_MAX: Duration = Duration::from_secs(15 * 60);

@@ -8,12 +8,12 @@ use reeve_domain::stream::allowed_hosts::{Destination, URL_BYTES_MAX};
 use reeve_proto::v1;
 use reeve_storage::sink_tls;
 
-/// The maximum size of one credential, excluding any other text in its file.
+/// The maximum size of one credential, after it is extracted from the file that the caller sent.
 const CREDENTIAL_BYTES_MAX: usize = 16 << 10;
-/// The maximum size of a credential's file.
+/// The maximum size of the file that the caller sends for one credential. The file may also contain other text.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// A valid sink. It has no `Debug`, since `whole` may hold credentials.
+/// A validated sink URL. It does not implement `Debug`, because the field `whole` may contain credentials.
 pub(crate) struct SinkUrl {
     pub whole: String,
     /// The URL without its user, password, query and HTTP path, because any of these parts may contain a secret token.

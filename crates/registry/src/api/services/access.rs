@@ -26,7 +26,8 @@ use crate::api::{generate, status};
 use crate::policy::{self, Intent, RoleGrant};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(600);
-/// The most tenants in a service's scope. A service that needs more should have fleet scope.
+/// The maximum number of tenants that a service's join token may list. A service that needs more tenants should be
+/// given access to the entire fleet.
 const SCOPE_MAX: usize = 10_000;
 const TTL_MAX: Duration = Duration::from_millis(principal::TOKEN_TTL_MS_MAX);
 
@@ -36,8 +37,8 @@ pub(crate) struct AccessHandler {
 
 #[tonic::async_trait]
 impl AccessService for AccessHandler {
-    /// This call is not idempotent, because the secret is not stored and so cannot be returned again. A retry creates
-    /// another token, and the first one expires unused.
+    /// This call is not idempotent. The registry does not store the token's secret, so it cannot return the same token
+    /// again. A retry creates another token, and the first token expires unused.
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,

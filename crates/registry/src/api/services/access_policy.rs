@@ -214,8 +214,8 @@ impl PolicyService for PolicyHandler {
     }
 }
 
-/// Checks a policy's size, and refuses control characters. In a terminal, they could hide part of the policy from a
-/// reader.
+/// Checks a policy's size, and refuses control characters, which could hide part of the policy when it is printed in a
+/// terminal.
 fn check_text(text: &str) -> Result<(), BadField> {
     if text.len() > TEXT_BYTES_MAX {
         let why = format!("has {} bytes; at most {TEXT_BYTES_MAX} are allowed", text.len());
@@ -336,8 +336,8 @@ fn explain(
     }
 }
 
-/// Whether the caller may see an approval. Operators do not see the requests that only admins can make, such as a
-/// request to apply a policy.
+/// Whether the caller may see an approval request. Operators do not see requests for actions that only admins can
+/// take, such as applying a policy.
 fn sees(grant: &RoleGrant<'_>, approval: &Approval) -> bool {
     let (principal, request) = (grant.principal(), &approval.request);
     let is_readable = [request.permission, Action::ReadAccess]

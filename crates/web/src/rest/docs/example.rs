@@ -53,7 +53,7 @@ pub(super) fn variable(field: &FieldDescriptor) -> Json {
     }
 }
 
-/// An example request body. It includes only the fields that are required or have a sample.
+/// An example request body. It includes only the fields that are required or have a row in `SAMPLES`.
 pub(super) fn request(route: &Route) -> Json {
     let mut body = Map::new();
     for parameter in route.parameters_in(Place::Body) {

@@ -142,8 +142,8 @@ fn repeats_response(route: &Route) -> bool {
     has_header(route, IDEMPOTENCY_KEY) && route.rpc != Rpc::AccessCreateJoinToken
 }
 
-/// The OpenAPI `operationId`, which is the name of the gRPC call. If a call has several routes, each route after the
-/// first appends `By` and its path variables, as in `UpdateBackupPolicyByTenant`.
+/// The OpenAPI `operationId`, which is the name of the gRPC call. If a call has several routes, only the first route
+/// uses the plain name. The other routes append `By` and their path variables, as in `UpdateBackupPolicyByTenant`.
 fn operation_id(route: &Route) -> String {
     let mut id = names::of(route.call.full_name()).to_owned();
     let first = ROUTES.iter().find(|known| known.rpc == route.rpc);

@@ -46,8 +46,8 @@ pub fn postman_collection() -> Json {
     })
 }
 
-/// The collection's item for one route, with an example request. If the route has a `dry_run` parameter, it is preset
-/// to `true`.
+/// The collection's item for one route, with an example request. The example sets `dry_run=true` if the route has that
+/// parameter.
 fn reference_item(route: &Route) -> Json {
     let path = route.path.replace('{', ":").replace('}', "");
     let query = route.parameters_in(Place::Query).map(|known| {
@@ -165,8 +165,8 @@ fn tenant_life() -> Vec<Json> {
     items.filter_map(|(index, step)| life_item(step, steps.get(index + 1))).collect()
 }
 
-/// The request and test script of one step. The script stops the run at the first failure, so that the run never
-/// changes a tenant that it did not create.
+/// Builds the request and the test script of one step. The script stops the run at the first failure. If the tenant
+/// already exists, the run therefore stops before it can change that tenant.
 fn life_item(step: &Step, next: Option<&Step>) -> Option<Json> {
     let route = ROUTES.iter().find(|route| route.rpc == step.rpc)?;
     let mut script =

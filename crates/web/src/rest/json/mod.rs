@@ -1,8 +1,8 @@
 //! Converts between protobuf messages and the JSON of the REST API.
 //!
 //! Protobuf's standard JSON mapping would surprise a REST client, so this format differs from it in four ways. Names
-//! are in snake case. Enum values are short and in lower case. 64-bit integers are numbers. Fields with default values
-//! are present.
+//! are in snake case. Enum values are short and in lower case. 64-bit integers are numbers, not strings. A field is
+//! written even if it has its default value.
 
 mod read;
 mod write;

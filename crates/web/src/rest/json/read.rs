@@ -63,7 +63,7 @@ pub(in crate::rest) fn shortened(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX).collect()
 }
 
-/// Sets a field. Fails if another field of the same `oneof` is set. `at` is the field's name in errors.
+/// Sets a field. Fails if another field of the same `oneof` is set. Error messages use `at` as the field's name.
 pub(in crate::rest) fn set_field(
     message: &mut DynamicMessage,
     field: &FieldDescriptor,
@@ -80,7 +80,7 @@ pub(in crate::rest) fn set_field(
     set.map_err(|_| error::field(at, "has the wrong type"))
 }
 
-/// Converts JSON to the value of a field. `at` is the field's name in errors.
+/// Converts JSON to the value of a field. Error messages use `at` as the field's name.
 pub(in crate::rest) fn field_value(field: &FieldDescriptor, json: &Json, at: &str) -> Result<Value, Status> {
     let kind = field.kind();
     if let Some(entry) = kind.as_message().filter(|_| field.is_map()) {

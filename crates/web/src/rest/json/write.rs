@@ -16,7 +16,7 @@ use crate::rest::{audit, names};
 /// An `f64` represents every integer up to this value exactly.
 const EXACT_MAX: f64 = (1u64 << 53) as f64;
 
-/// A message that serializes as REST's JSON.
+/// Serializes a message in the JSON format of the REST API.
 pub(in crate::rest) struct AsJson<'a>(pub &'a DynamicMessage);
 
 impl Serialize for AsJson<'_> {
@@ -52,7 +52,7 @@ impl Serialize for AsJson<'_> {
     }
 }
 
-/// The value of a field, or one element of it.
+/// The value of a field, or one element if the field is a list or a map.
 struct FieldValue<'a>(&'a FieldDescriptor, &'a Value);
 
 impl Serialize for FieldValue<'_> {

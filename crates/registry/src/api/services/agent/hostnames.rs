@@ -7,7 +7,7 @@ use reeve_domain::State;
 use reeve_domain::values::Name;
 use reeve_pki::ca;
 
-/// The most names and addresses of one PostgreSQL instance.
+/// The maximum number of host names and IP addresses in one PostgreSQL instance's certificate.
 const HOSTS_MAX: usize = 32;
 const HOST_BYTES_MAX: usize = 253;
 
@@ -30,9 +30,9 @@ pub(super) fn parse(wire: Vec<String>) -> Result<Vec<String>, BadField> {
 /// Rejects a host name that belongs to a registry node or to another agent's PostgreSQL instance. With a certificate
 /// for that name, the agent could impersonate the node or the instance.
 ///
-/// There are two exceptions. Any agent may use loopback names, since they reach no other machine. The agents of an
-/// external group may use the names of the group's server, because they all manage that server and may run on its
-/// host.
+/// There are two exceptions. Any agent may use a loopback name, because such a name cannot refer to another machine.
+/// The agents of an external group may use the names of the group's server, because all of these agents manage that
+/// server and may run on its host.
 pub(super) fn check_free(
     state: &State,
     agent: &str,

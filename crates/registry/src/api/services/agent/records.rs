@@ -1,7 +1,7 @@
 //! Selects and signs the tenant and group records that an agent lacks, in revision order.
 //!
-//! The order gives a guarantee: if an agent holds a record with some revision, it was also sent every record with an
-//! earlier revision.
+//! This order guarantees that an agent that holds a record has also been sent all of its records with earlier
+//! revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +20,12 @@ use reeve_proto::error::{self, Reason};
 use reeve_proto::v1::{HeldRecord, Records};
 use tonic::Status;
 
-/// The shortest pause between scans, so that a burst of changes is sent together.
+/// The shortest pause between two scans of State for records to send. The pause lets a burst of changes be sent
+/// together.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Signing for one agent takes at most 1/`PART` of a thread's time. After a burst of changes, only each tenant's latest
+/// The pause after a scan is this many times as long as the signing took, up to `PAUSE_MAX`. This limits signing for
+/// one agent to about 1/`PART` of a thread's time. If a tenant changes several times during the pause, only its latest
 /// record is signed.
 const PART: u32 = 50;
 /// The maximum number of records in one message.
@@ -31,7 +33,8 @@ const BATCH_MAX: usize = 64;
 /// The most records that an agent may report holding.
 const HELD_MAX: usize = 50_000;
 
-/// The records that an agent holds. It either reported them when it connected, or received them in this session.
+/// The records that an agent holds: those that the agent reported when it connected, and those sent to it in this
+/// session.
 pub(in crate::api) struct DeliveredRecords {
     group: Revision,
     tenants: BTreeMap<TenantId, Revision>,
@@ -78,8 +81,8 @@ impl DeliveredRecords {
             all.extend(agent_record::of_group(state, group));
         }
         for id in self.candidates(state, group) {
-            // Skip a delivered record before building it, because building a record copies the tenant. After a
-            // reconnect, the agent already has nearly all records.
+            // If the agent already has the record, do not build it, because building a record copies the tenant. This
+            // case is common: after a reconnect, the agent already has nearly all records.
             let known = self.tenants.get(&id).zip(state.tenants.get(&id));
             if known.is_some_and(|(known, tenant)| *known >= tenant.modified) {
                 continue;

@@ -1,4 +1,4 @@
-//! Calls the registry's gRPC router in process, on behalf of a caller of the web listener.
+//! Makes in-process calls to the registry's gRPC router, on behalf of an HTTP client of the web listener.
 //!
 //! ```text
 //! REST or console ─► Gateway::channel(caller) ─► admission ─► handler
@@ -26,7 +26,7 @@ pub enum Credential {
     Session(String),
 }
 
-/// Leaves the secret out.
+/// Omits the secret from the output.
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -37,7 +37,7 @@ impl fmt::Debug for Credential {
     }
 }
 
-/// A caller of the web listener. Each of its calls carries this as a request extension.
+/// An HTTP client of the web listener. Each gRPC call made for the client carries this struct as a request extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebCaller {
     pub credential: Credential,
@@ -65,7 +65,7 @@ impl Gateway {
     }
 }
 
-/// Makes gRPC calls as one caller, without a network. Cheap to clone.
+/// Makes in-process gRPC calls on behalf of one caller. Cheap to clone.
 #[derive(Clone)]
 pub struct GatewayChannel {
     router: Router,

@@ -33,16 +33,16 @@ impl Attempt {
         Attempt { values: accepted.clone(), last_good: last_good.clone(), blamed: Values::new() }
     }
 
-    /// Returns the next attempt after this attempt has failed with `output`. The error message is used to revert as
-    /// few settings as possible. Returns `None` if nothing is left to revert, which means that the settings are not
-    /// the cause.
+    /// Returns the attempt to make after this attempt has failed with `output`. Uses the error message to narrow down
+    /// the suspect settings, so that as few as possible are reverted. Returns `None` if no suspect is left, which
+    /// means that the settings did not cause the failure.
     pub(crate) fn next(mut self, output: &str, restart_only: &BTreeSet<String>) -> Option<Attempt> {
         let message = error_message(output);
         let mentions = |parts: &[&str]| message.as_ref().is_some_and(|m| parts.iter().any(|p| m.contains(p)));
         if mentions(&UNRELATED) {
             return Some(self);
         }
-        // Skip hints, because they name the usual causes rather than the actual one.
+        // Skip `HINT` lines. They name the settings that usually cause the error, which may not be at fault here.
         let errors = output.lines().filter(|line| !line.contains("HINT:"));
         let words =
             errors.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c)));

@@ -13,14 +13,14 @@ use tracing::info;
 
 use super::{Tuning, Values};
 
-/// This file exists in the agent's state directory while the group has streams. It lets the agent choose `wal_level`
-/// for a start even if the registry is unreachable.
+/// This file exists in the agent's state directory while the group has streams. It lets the agent start PostgreSQL
+/// with the right `wal_level` even if the registry is unreachable.
 pub(crate) const STREAMS_FILE: &str = "logical-wal";
 /// A file in the data directory of an instance that always uses `wal_level = logical`. Clones, rewinds and base backups
 /// copy the file, so a standby has its primary's level from its first start.
 const MARKER: &str = "reeve_logical_wal";
-/// How many slots and WAL senders are configured in addition to those for streams. This is twice PostgreSQL's default,
-/// because a stream's old WAL sender may linger.
+/// How many replication slots and WAL senders are configured in addition to one per stream. PostgreSQL's default is
+/// 10. The number is doubled because a stream's old WAL sender may still be running when its new one starts.
 const RESERVED: usize = 20;
 /// Sizes the lock table that all sessions share. A migration that creates 2,000 tables holds 26,000 locks.
 const LOCKS_PER_TRANSACTION: u32 = 256;
@@ -68,8 +68,8 @@ impl Tuning {
         if self.wants_logical_wal() {
             values.extend(settings());
         }
-        // An instance from an earlier release keeps PostgreSQL's default for the lock table, because a change would
-        // need a restart.
+        // Enlarge the lock table only if the instance has the marker file. An instance from an earlier release has no
+        // marker and keeps PostgreSQL's default size, because changing the size would need a restart.
         if self.installation.settings().data_dir.join(MARKER).exists() {
             let locks = values.entry("max_locks_per_transaction".to_owned());
             locks.or_insert_with(|| LOCKS_PER_TRANSACTION.to_string());

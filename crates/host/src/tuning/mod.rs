@@ -37,7 +37,8 @@ pub struct Tuning {
     /// Where the output of the latest postmaster begins in the startup log.
     pub(crate) output_offset: AtomicU64,
 
-    /// Set to request that the primary of a group with standbys restarts without an election.
+    /// Setting this to `true` requests a restart in place: the primary of a group with standbys restarts without an
+    /// election.
     pub(crate) in_place_request: watch::Sender<bool>,
 }
 
@@ -79,8 +80,9 @@ impl Tuning {
         }
     }
 
-    /// Reverts the settings that most likely caused a failed start. Call when the postmaster has exited without ever
-    /// answering. Returns whether postgresql.conf must be written again. The caller must hold the `ConfigFiles` lock.
+    /// Reverts the settings that most likely caused a failed start. Call this when the postmaster has exited without
+    /// ever responding to the agent. Returns whether postgresql.conf must be written again. The caller must hold the
+    /// `ConfigFiles` lock.
     pub(crate) fn take_back_settings(&self) -> bool {
         let output = read_from(&self.installation.startup_log(), self.output_offset.load(Ordering::SeqCst));
         let before = self.stored.lock().clone();
@@ -94,7 +96,7 @@ impl Tuning {
         has_changed
     }
 
-    /// Call when PostgreSQL answers. The values that it started with become the last good ones.
+    /// Records the values that PostgreSQL started with as the last good values. Call this once PostgreSQL responds.
     pub(crate) fn settle_start(&self) {
         if self.stored.lock().attempt.is_none() {
             return;

@@ -18,7 +18,7 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredSettings {
     pub format: u32,
-    /// The registry's revision when it sent `desired`.
+    /// The revision that the registry was at when it sent `desired`.
     pub read_revision: Revision,
     pub desired: Config,
     /// The values in use. A setting has its desired value if PostgreSQL accepted that value, and otherwise keeps its
@@ -29,7 +29,7 @@ pub(crate) struct StoredSettings {
     /// The settings that PostgreSQL reads only when it starts.
     pub restart_only: BTreeSet<String>,
     pub rejected: BTreeMap<String, Rejection>,
-    /// Set while PostgreSQL is starting with values other than `last_good`. Cleared when PostgreSQL answers.
+    /// Set while PostgreSQL is starting with values other than `last_good`. Cleared once PostgreSQL responds.
     pub attempt: Option<Attempt>,
     /// The last restart request that was carried out.
     pub restart_done: Revision,

@@ -14,7 +14,8 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("/assets/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-/// A hash of all assets. Pages put it in the assets' URLs, so that a browser loads them again after an upgrade.
+/// A hash of all assets. Pages put the hash in each asset's URL, so that a browser reloads the assets when an upgrade
+/// has changed them.
 pub(super) fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let all: String = ASSETS.iter().map(|(_, _, content)| *content).collect();

@@ -43,8 +43,8 @@ pub fn short_name(principal: &str) -> &str {
     principal.rsplit('/').next().unwrap_or(principal)
 }
 
-/// A principal's id without its cluster, such as "person/alice". Use it where readers must be able to tell a person
-/// from a token of the same name.
+/// A principal's id without the cluster prefix, such as "person/alice". Use this form where readers must be able to
+/// distinguish a person from a token with the same name.
 pub fn kind_and_name(principal: &str) -> &str {
     principal.splitn(4, '/').nth(3).unwrap_or(principal)
 }

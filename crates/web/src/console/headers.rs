@@ -12,8 +12,8 @@ const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", POLICY),
     ("x-content-type-options", "nosniff"),
     ("x-frame-options", "DENY"),
-    // Do not use "no-referrer" here. With that policy a browser submits forms with `Origin: null`, and the console
-    // would refuse them as cross-site requests.
+    // Do not use "no-referrer" here. With that policy, a browser sends `Origin: null` when it submits a form, and the
+    // console would refuse the form as a cross-site request.
     ("referrer-policy", "same-origin"),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),

@@ -19,8 +19,8 @@ pub enum Language {
 }
 
 impl Language {
-    /// Picks the language for a request. It takes the first supported language that it finds in the URL (`chosen`),
-    /// then in the cookie, then in the browser's `Accept-Language` header. The default is English.
+    /// Picks the language for a request. Checks the URL (`chosen`), then the cookie, then the browser's
+    /// `Accept-Language` header, and takes the first supported language. The default is English.
     pub(super) fn of(chosen: &str, headers: &HeaderMap) -> Language {
         let entries = |name: header::HeaderName, separator: char| {
             let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());

@@ -1,4 +1,5 @@
-//! Renders the Markdown that runbooks use: headings, paragraphs, flat lists, tables, code, bold text and links.
+//! Renders the subset of Markdown used in the runbooks: headings, paragraphs, flat lists, tables, code, bold text and
+//! links.
 //!
 //! Anything else, including HTML, is shown as text.
 
@@ -105,7 +106,7 @@ fn table(headings: &str, rows: &[&str], link: Linker<'_>) -> Markup {
 }
 
 fn cells(line: &str) -> Vec<String> {
-    // `\|` is a bar inside a cell.
+    // `\|` is a literal `|` inside a cell. Replace it with NUL while the line is split into cells.
     let line = line.replace("\\|", "\0");
     let cells = line.trim().trim_matches('|').split('|');
     cells.map(|cell| cell.trim().replace('\0', "|")).collect()

@@ -1,4 +1,4 @@
-//! The pieces that pages are made of. Each is rendered by a template that escapes the text it is given.
+//! The HTML components that pages are built from. Each component is rendered by a template that escapes all text.
 //!
 //! [`Markup`] has no constructor from a string, so no name, label or error text can become HTML.
 
@@ -19,7 +19,8 @@ impl fmt::Display for Markup {
 }
 
 impl Markup {
-    /// Renders a template. The error is ignored: rendering fails only if a `Display` impl does, and none of ours can.
+    /// Renders a template. Errors are ignored, because rendering fails only if a `Display` impl fails, and the impls
+    /// used here never fail.
     pub(super) fn of(template: &impl Template) -> Markup {
         Markup(template.render().unwrap_or_default())
     }
@@ -204,7 +205,7 @@ struct Link<'a> {
 }
 
 fn anchor(class: &'static str, href: &str, label: &str) -> Markup {
-    // Allow only paths of this site, which excludes `//host` and `javascript:`.
+    // Link only to paths on this site. Any other target, such as `//host` or `javascript:`, yields plain text.
     if label.is_empty() || !href.starts_with('/') || href.starts_with("//") {
         return text(label);
     }
@@ -338,7 +339,7 @@ pub fn figures(pairs: Vec<(String, Markup)>) -> Markup {
     description_list("figures", pairs)
 }
 
-/// Ranges and points on an axis, in percent of its length.
+/// Ranges and points on an axis. All positions and widths are percentages of the axis length.
 #[derive(Template, Debug, PartialEq, Eq)]
 #[template(path = "console/timeline.html")]
 pub struct Timeline {

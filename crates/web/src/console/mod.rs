@@ -4,8 +4,8 @@
 //! ```text
 //! request ─► SignedIn ─► Visit ─► a page or a change ─► Page ─► layout ─► security headers
 //! ```
-//! `pages::all` and `actions::all` list the routes. The browser's script refetches a live page periodically, and
-//! updates the parts that changed.
+//! `pages::all` and `actions::all` list the routes. Some pages are "live": a script in the browser fetches the page
+//! again periodically, and updates the parts that changed.
 
 mod actions;
 mod assets;
@@ -136,7 +136,7 @@ fn address_of(parts: &Parts) -> Address {
     }
 }
 
-/// Renders a page, and remembers the language if the request chose one.
+/// Renders a page. If the request has a `lang` parameter, also stores that language in a cookie.
 fn respond(address: &Address, visit: Option<&Visit>, page: Page) -> Response {
     let mut response = page::render(address, visit, page);
     if let Some(chosen) = address.parameters.get("lang").and_then(Language::from_tag) {

@@ -11,7 +11,7 @@ use super::visit::{Address, Visit};
 use super::{assets, form, format};
 use crate::session::SIGN_OUT_PATH;
 
-/// What a page function returns.
+/// The content of a page, without the layout around it. The functions in `pages` return this type.
 #[derive(Debug, Default)]
 pub struct Page {
     pub title: String,
@@ -21,7 +21,7 @@ pub struct Page {
     pub buttons: Markup,
     /// Notices and sections.
     pub body: Vec<Markup>,
-    /// How often the browser fetches the page again and shows what changed. Zero turns refreshing off. Forms use zero.
+    /// The interval at which the browser refreshes the page. Zero turns refreshing off. Forms use zero.
     pub refresh_ms: u32,
     pub is_narrow: bool,
     pub status: StatusCode,
@@ -33,7 +33,7 @@ impl Page {
         Page { title, body, refresh_ms: 2_000, ..Page::default() }
     }
 
-    /// Shows why the page could not be read.
+    /// An error page that shows why the requested page could not be loaded.
     pub(super) fn failed(address: &Address, status: &Status) -> Page {
         let language = address.language;
         let title = match status.code() {

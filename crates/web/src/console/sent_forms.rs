@@ -1,5 +1,5 @@
-//! Remembers the redirect target of each form that was recently submitted successfully. If the same form is submitted
-//! again, the browser is redirected to the same page.
+//! Remembers the page that the browser was redirected to after each recent successful form submission. If the same
+//! form is submitted again, the browser is redirected to the same page.
 //!
 //! The registry deduplicates requests by their request id, but that is not enough. The first submission may remove or
 //! replace the object that the form is about. The console would then reject the second submission itself, and the

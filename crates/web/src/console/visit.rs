@@ -19,9 +19,10 @@ use super::language::Language;
 use super::markup::{self, Markup};
 use crate::GatewayChannel;
 
-/// The timeout of a read. If a read times out, its section of the page is shown as "not checked".
+/// The timeout of an API call that reads data. If such a call times out, the page section that needed the data shows
+/// "not checked".
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a change. It is long enough for the registry to elect a new leader.
+/// The timeout of an API call that makes a change. It is long enough for the registry to elect a new leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The names and values of a query string or a form.
@@ -51,14 +52,14 @@ impl Parameters {
 pub(super) struct Address {
     pub language: Language,
     pub path: String,
-    /// The value of the route's one path parameter.
+    /// The value of the route's path parameter, such as `{tenant}`. A route has at most one such parameter.
     pub target: String,
     /// The form fields of a POST request, or the query parameters of any other request.
     pub parameters: Parameters,
 }
 
-/// One request from a signed-in person. It dereferences to their [`Language`], so `visit.t(..)` translates a text into
-/// that language.
+/// One request from a signed-in person. A `Visit` dereferences to the person's [`Language`], so `visit.t(..)`
+/// translates a text into that language.
 pub struct Visit {
     pub(super) address: Address,
     channel: GatewayChannel,
@@ -80,8 +81,8 @@ impl Deref for Visit {
     }
 }
 
-/// The read level that every page uses. It reads this node's local state, so pages still work when the registry has no
-/// quorum. They then show a notice that the data may be out of date.
+/// The read consistency level that every page uses. At this level, a node answers from its local state, so pages still
+/// work when the registry has no quorum. In that case, each page shows a notice that the data may be out of date.
 pub fn local() -> Option<v1::ReadLevel> {
     Some(v1::ReadLevel { level: Some(v1::read_level::Level::Stale(v1::read_level::Stale {})) })
 }
@@ -93,7 +94,7 @@ pub fn read<T>(message: T) -> Request<T> {
     request
 }
 
-/// Wraps a message in a request that has the timeout for changes. Dry runs use it too.
+/// Wraps a message in a request that has the timeout for changes. Dry runs use the same timeout.
 pub fn change<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CHANGE_TIMEOUT);
@@ -135,7 +136,8 @@ impl Visit {
         Ok(visit)
     }
 
-    /// A label for a principal: the person's name and e-mail address if known, or else the last part of its id.
+    /// Returns a label for a principal. The label is the person's name and e-mail address if they are known. Otherwise
+    /// it is the last part of `id`.
     pub fn name(&self, id: &str) -> String {
         self.people.label(id).unwrap_or_else(|| format::short_name(id).to_owned())
     }
@@ -154,7 +156,8 @@ impl Visit {
         Ok(listed.get_ref().approvals.iter().filter(waits).count())
     }
 
-    /// Like [`change`], but also attaches the form's audit reason. Use it for a request that has no `reason` field.
+    /// Like [`change`], but also attaches the reason that the user entered in the form, for the audit log. Use this
+    /// method for a request message that has no `reason` field.
     pub fn change_with_reason<T>(&self, message: T) -> Request<T> {
         reeve_proto::audit_reason::with(change(message), self.field("reason"))
     }

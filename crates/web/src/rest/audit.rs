@@ -1,5 +1,6 @@
-//! Adds a readable `entry` field to each audit record in a REST response. The gRPC API sends a record's content only
-//! as `canonical`, the encoded bytes that its hash covers, and gRPC clients decode those bytes themselves.
+//! Adds a readable `entry` field to each audit record in a REST response. The gRPC API has no such field. It sends a
+//! record's content only in the `canonical` field, which holds the encoded bytes from which the record's hash is
+//! computed. gRPC clients decode those bytes themselves.
 
 use prost_reflect::DynamicMessage;
 use reeve_domain::audit;

@@ -1,4 +1,4 @@
-//! Edits a person, revokes a principal or a token, or ends a session.
+//! Edits a person's name and e-mail address, revokes a principal or a token, or ends a session.
 
 use reeve_proto::paging;
 use reeve_proto::v1;
@@ -133,9 +133,9 @@ impl Change for RevokeToken {
     }
 }
 
-/// Returns the expiry time of the API token that the path names, or an empty string if there is no such token. API
-/// tokens have no id, so the form uses the expiry time to detect that a new token with the same name has replaced the
-/// old token.
+/// Returns the expiry time of the API token named in the URL path, or an empty string if there is no such token. API
+/// tokens have no id, so the form identifies the token by its expiry time. A different expiry time shows that the
+/// token has been replaced by a new token with the same name.
 async fn token_expiry(visit: &Visit) -> Result<String, Status> {
     let listed = paging::all(|page_token| async move {
         let request = v1::ListApiTokensRequest { page_size: 1000, page_token, read: local() };

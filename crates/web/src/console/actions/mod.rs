@@ -110,8 +110,9 @@ pub struct Dialog {
     /// The name that the user must type to confirm a destructive change. It is `None` for other changes.
     pub name_to_type: Option<String>,
     /// Identifies the object that the URL path currently refers to. For example, if the path contains a tenant's slug,
-    /// this is the tenant's id. Each form carries the value in a hidden field. If the value has changed by the time
-    /// the form is submitted, the form is refused. Leave it empty if the path always refers to the same object.
+    /// the subject is the tenant's id. Each form carries the subject in a hidden field. If the subject has changed by
+    /// the time the form is submitted, the form is refused. Leave the subject empty if the path always refers to the
+    /// same object.
     pub subject: String,
 }
 
@@ -128,8 +129,9 @@ pub struct Attempt {
     pub validate_only: bool,
     /// The value of [`Dialog::name_to_type`]. Unless this is a dry run, the user has already typed this name.
     pub confirm: String,
-    /// The value of [`Dialog::subject`]. Pass this id to the API instead of the name in the path. This node's data may
-    /// be stale, so the name may already belong to another object.
+    /// The value of [`Dialog::subject`]. Pass this id to the API instead of the name in the URL path. The name was
+    /// looked up in this node's copy of the registry, which may be stale. On the leader, the name may already belong
+    /// to another object.
     pub subject: String,
 }
 
@@ -166,7 +168,7 @@ impl Outcome {
     }
 }
 
-/// The words of a command, followed by each option that has a value.
+/// Builds the arguments of a CLI command: first `words`, then each option whose value is not empty.
 pub fn arguments(words: &[&str], options: &[(&str, &str)]) -> Vec<String> {
     let mut arguments: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     for (option, value) in options.iter().filter(|(_, value)| !value.is_empty()) {

@@ -36,9 +36,9 @@ impl Change for Restore {
             None => visit.t("No point in time can be restored yet."),
         };
         let group = groups::of_tenant(visit, &tenant).await;
-        // Offer a point-in-time restore if the group supports it, or if the tenant has restorable time ranges. A
-        // tenant that was moved can have such ranges even in a group without that support, because they come from the
-        // WAL archive of its former group.
+        // Offer a point-in-time restore if the group supports it, or if the tenant has restorable time ranges. The
+        // second condition matters for a tenant that was moved: its former group's WAL archive may still provide time
+        // ranges.
         let has_times = !window.ranges.is_empty()
             || external_server::obstacle(&group, Feature::PointInTimeRestore).is_none();
         choices.extend(has_times.then(|| (String::new(), visit.t("None: the point in time below"))));
@@ -128,8 +128,8 @@ impl Change for Undo {
         let title = visit.fill("Undo the restore of {}", &[&tenant.slug]);
         Ok(Dialog {
             name_to_type: Some(tenant.slug.clone()),
-            // The form is valid only for this replaced database. Otherwise, submitting the form after another restore
-            // or undo would bring back a different database.
+            // Tie the form to the kept database that the user was shown. Otherwise, submitting the form after another
+            // restore or undo would bring back a different database.
             subject: kept.name.clone(),
             ..about(&tenant, title, effect, visit.t("Undo the restore"))
         })
@@ -140,7 +140,7 @@ impl Change for Undo {
         let command = arguments(&["restore", "undo", &slug], &[("--confirm", &slug)]);
         let request = v1::UndoRestoreRequest {
             request_id: attempt.request_id,
-            // The path holds the tenant's id here, because every link to this form uses the id and not the slug.
+            // Every link to this form puts the tenant's id in the URL path, so `target()` is an id and not a slug.
             tenant: visit.target().to_owned(),
             confirm: slug,
             validate_only: attempt.validate_only,

@@ -68,7 +68,7 @@ impl Change for Edit {
     }
 }
 
-/// Three versions of one form field's text. `typed` is what the user has entered.
+/// Three versions of the text of one form field. `typed` is the text that the user has entered.
 struct Entry {
     /// The tenant's current value.
     current: String,
@@ -96,8 +96,8 @@ impl Entry {
         !filled_lines(&self.typed).eq(filled_lines(&self.shown))
     }
 
-    /// Updates the entry after an edit conflict. If the user changed the field, it keeps the user's text. Otherwise
-    /// the field gets the tenant's current value.
+    /// Updates the entry after an edit conflict. A field that the user changed keeps the user's text. Any other field
+    /// gets the tenant's current value.
     fn refreshed(self) -> Entry {
         Entry {
             typed: if self.is_changed() { self.typed } else { self.current.clone() },

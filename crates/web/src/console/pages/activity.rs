@@ -1,4 +1,5 @@
-//! Queries a tenant's agents for the activity in its database, and shows its slowest statements and largest tables.
+//! Shows the slowest statements and the largest tables of a tenant's database. The data comes from the agents of the
+//! tenant's group.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// The page shows at most this many statements and this many tables. `reeve tenant activity` lists more.
 const ROWS_MAX: usize = 10;
 
-/// The sections of a tenant's page that are filled from one request to its agents.
+/// The sections of a tenant's page that show database activity. A single request to the agents fills all of them.
 #[derive(Default)]
 pub(super) struct Sections {
     pub sessions: Markup,
@@ -62,7 +63,7 @@ pub(super) fn not_checked(visit: &Visit, member: &v1::MemberActivity, why: &str)
     }
 }
 
-/// Renders an SQL statement, and truncates it if it is long. The agent has already removed its literal values.
+/// Renders an SQL statement, truncated if it is long. The agent has already removed literal values from the statement.
 pub fn statement(sql: &str) -> Markup {
     const CHARACTERS_MAX: usize = 400;
     let shown = match sql.char_indices().nth(CHARACTERS_MAX) {

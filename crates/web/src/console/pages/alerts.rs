@@ -52,7 +52,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
     };
     let listed = list(visit, request).await.map(|alerts| {
         let skipped = visit.field("page").parse::<usize>().unwrap_or(0);
-        // If alerts have resolved since the link was made, the offset may be past the end. Then show the first page.
+        // The list may have shrunk since the link to this page was rendered, because alerts have resolved. If the
+        // offset is past the end of the list, show the first page.
         let start = if skipped < alerts.len() { skipped } else { 0 };
         let end = alerts.len().min(start + PAGE_SIZE);
         let next = (end < alerts.len()).then(|| end.to_string());
@@ -139,7 +140,7 @@ fn state(visit: &Visit, alert: &v1::Alert) -> Markup {
     badge(tone, visit.word(alert.severity().as_str_name()))
 }
 
-/// Links to the pages where the cause can be seen.
+/// Renders links to the pages that show the alert's cause.
 fn about(visit: &Visit, alert: &v1::Alert) -> Markup {
     let mut links = Vec::new();
     let named = alert.tenants.iter().filter(|tenant| !tenant.slug.is_empty());

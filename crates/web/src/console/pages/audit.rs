@@ -17,7 +17,7 @@ use crate::console::page::{self as layout, Page};
 use crate::console::visit::{Visit, local, read};
 
 const PAGE_SIZE: u32 = 50;
-/// How many records a tenant's page fetches.
+/// How many of a tenant's newest audit records are fetched for the tenant's page.
 const TENANT_WINDOW: u32 = 200;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
@@ -74,8 +74,9 @@ async fn stores(visit: &Visit) -> Result<Markup, Status> {
     Ok(markup::section(visit.t("Audit stores"), markup::nothing(), join(parts)))
 }
 
-/// A table of a tenant's newest records in the registry's audit log. Routine records (step reports and credential
-/// reads) would crowd out the records of changes, so routine records are shown only if there are no other records.
+/// Renders a table of a tenant's newest records in the registry's audit log. Routine records (step reports and
+/// credential reads) are shown only if there are no other records. Otherwise they would crowd out the records of
+/// changes.
 pub(super) async fn newest(visit: &Visit, tenant: &str, count: usize) -> Result<Markup, Status> {
     let request = v1::TailRecordsRequest {
         shard: tenant.to_owned(),

@@ -1,5 +1,5 @@
-//! Shows the points to which a tenant can be restored, as a timeline of its backups and of the periods that its WAL
-//! archive covers.
+//! Shows the points in time to which a tenant can be restored. A timeline marks the tenant's backups and the periods
+//! covered by the WAL archive.
 
 use reeve_domain::access::role::Action;
 use reeve_domain::backup::kept_database;
@@ -23,13 +23,14 @@ pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse
     Ok(BackupServiceClient::new(visit.channel()).list_backups(read(request)).await?.into_inner())
 }
 
-/// The most recently replaced database. An undo would bring this database back.
+/// The tenant's most recently replaced database, which is kept for a while. Undoing a restore brings this database
+/// back.
 pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedDatabase> {
     list.summary.as_ref()?.replaced.first()
 }
 
-/// Offers to undo the tenant's last restore. There is no button if the replaced database is on another group, as it is
-/// after a move, because an undo cannot bring such a database back.
+/// Renders a button that undoes the tenant's last restore. An undo cannot bring back a database from another group. So
+/// there is no button if the replaced database is on another group, which happens after a move.
 pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
     let is_here =
         |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
@@ -38,7 +39,8 @@ pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBac
         .map_or_else(nothing, |kept| offer_undo(visit, &tenant.id, kept, visit.t("Undo the last restore")))
 }
 
-/// Offers to undo a restore, if it is the tenant's latest restore and the database that it replaced still exists.
+/// Renders a button that undoes `operation`. The button appears only if `operation` is the tenant's latest restore and
+/// the replaced database still exists.
 pub(super) async fn undo_button_of(visit: &Visit, operation: &v1::Operation) -> Markup {
     let (Ok(tenant), Ok(id)) = (TenantId::parse(&operation.tenant_id), OperationId::parse(&operation.id))
     else {
@@ -134,8 +136,8 @@ fn row(visit: &Visit, slug: &str, backup: &v1::Backup) -> [Markup; 5] {
     ]
 }
 
-/// Builds a timeline that runs from the earliest range or point to `now`. Returns its start time and the timeline, or
-/// `None` if there are no ranges and no points.
+/// Builds a timeline that starts at the earliest range or point and ends at `now`. Returns the start time and the
+/// timeline, or `None` if there are no ranges and no points.
 fn timeline(label: String, ranges: &[(i64, i64)], points: &[i64], now: i64) -> Option<(i64, Timeline)> {
     let start = ranges.iter().map(|range| range.0).chain(points.iter().copied()).min()?;
     let position = |time: i64| ((time - start) * 100 / (now - start).max(1)).min(100);

@@ -1,4 +1,5 @@
-//! The compliance report, for the fleet or one tenant. It does not refresh, so that it can be printed.
+//! The page that shows the compliance report for the fleet or for one tenant. The page does not refresh itself, so
+//! that it can be printed.
 
 use reeve_proto::v1;
 use reeve_proto::v1::compliance_check::Outcome;

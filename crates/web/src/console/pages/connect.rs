@@ -1,4 +1,4 @@
-//! Code snippets that show how each client connects to a tenant. They hold no password, token or key.
+//! Code snippets that show how each client connects to a tenant. The snippets contain no password, token or key.
 
 use reeve_proto::v1;
 
@@ -78,7 +78,8 @@ pub(super) fn section(visit: &Visit, tenant: &v1::Tenant) -> Markup {
 mod tests {
     use super::*;
 
-    /// The clients' tests run the examples in their manuals, so snippets that match the manuals are known to work.
+    /// Each client's test suite runs the examples in that client's manual. So a snippet that matches the manual is
+    /// known to work.
     #[test]
     fn imports_and_addresses_in_snippets_match_the_manuals() {
         let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");

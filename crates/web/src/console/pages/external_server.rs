@@ -7,7 +7,8 @@ use super::groups;
 use crate::console::markup::{self, Markup, Tone, badge, block, code, join, message, nothing, text};
 use crate::console::visit::Visit;
 
-/// Why a feature does not work on a group.
+/// Returns the reason if a feature is unavailable on a group, or if the server's provider handles the feature instead
+/// of Reeve.
 pub fn obstacle(group: &v1::Group, feature: Feature) -> Option<&str> {
     let row = group.features.iter().find(|row| row.name == feature.name())?;
     matches!(row.level(), Level::Unavailable | Level::Providers).then_some(row.reason.as_str())

@@ -165,8 +165,8 @@ async fn observe(visit: &Visit, group: v1::Group) -> Observed {
     }
 }
 
-/// Lists the reasons why a group is at risk. They come from the state of the group and its members, and from the open
-/// alerts about them.
+/// Lists the reasons why a group is at risk: the group is fenced, a member has a problem, or an alert about the group
+/// is open.
 pub(super) fn risks(visit: &Visit, group: &v1::Group, alerts: &[v1::Alert]) -> Vec<String> {
     let mut risks = Vec::new();
     if group.fenced {
@@ -215,7 +215,7 @@ fn summary(visit: &Visit, observed: &Observed) -> Markup {
     join(parts)
 }
 
-/// A box for each zone, with its members in it.
+/// Draws a box for each zone, and places each member in the box of its zone.
 fn picture(visit: &Visit, observed: &Observed) -> Markup {
     if let Some(server) = &observed.group.external {
         return external_server::picture(visit, &observed.group, server);
@@ -275,8 +275,8 @@ fn tile(
         facts.push((visit.t("Disks"), text(visit.t("not checked"))));
     }
     if !is_primary {
-        // Show the lag only if a member currently reports as the primary. Otherwise the lag would be measured against
-        // an outdated WAL position.
+        // The lag is measured against the primary's last reported WAL position. That position is outdated if no
+        // member currently reports that it is the primary, so the lag is hidden in that case.
         let mut all = observed.replication.iter().flat_map(|status| &status.members);
         let has_primary = all.any(|other| other.role() == MemberRole::Primary);
         let lag = replication.and_then(|replication| replication.lag_bytes.filter(|_| has_primary));

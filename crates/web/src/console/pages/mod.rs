@@ -1,4 +1,4 @@
-//! The pages that show the fleet, and the table that routes to them.
+//! The console's read-only pages, and the routing table that maps URL paths to them.
 
 mod access;
 pub(super) mod activity;

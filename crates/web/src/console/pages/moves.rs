@@ -1,4 +1,5 @@
-//! Shows the progress of a move or of an online import, on the pages of the operation and of the tenant.
+//! Shows the progress of a move or an online import. The section appears on both the operation's page and the tenant's
+//! page.
 
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
         (0, 0) => nothing(),
         (done, 0) => text(format::bytes(done)),
         (done, total) => {
-            // The total is an estimate, and may be less than what is already done.
+            // The total is an estimate, so `done` may exceed it.
             let total = total.max(done);
             let label = visit.fill("{} of {}", &[&format::bytes(done), &format::bytes(total)]);
             lines([text(&label), markup::bar(Tone::Busy, done, total, &label)])
@@ -92,8 +93,9 @@ fn progress(visit: &Visit, progress: &v1::MoveProgress) -> [(String, Markup); 6]
     ]
 }
 
-/// The button that asks an online move or import to switch the tenant to the new database. The button stays visible
-/// after a request, so that the user can ask again with the option to end long transactions.
+/// The button that requests the final switch of an online move or import, which puts the tenant on the new database.
+/// The button stays visible after a switch has been requested, so that the user can request it again with the option
+/// to end long transactions.
 fn switch_button(visit: &Visit, operation: &v1::Operation, status: &v1::MoveStatus) -> Markup {
     let is_running = operation.state() == v1::operation::State::Running;
     let has_switched = status.progress.as_ref().is_some_and(|now| now.phase() == MovePhase::CleaningUp);

@@ -19,8 +19,8 @@ use crate::console::visit::{Visit, local, read};
 
 /// The maximum number of rows in one section.
 const ROWS_MAX: usize = 20;
-/// The maximum number of rows in the section of tenants that are waiting for locks. It is higher than `ROWS_MAX`
-/// because no other page lists these tenants.
+/// The maximum number of rows in the section "Tenants waiting for locks". This limit is higher than `ROWS_MAX` because
+/// no other page lists these tenants.
 const WAITING_MAX: usize = 200;
 
 /// A section's rendered rows, and the number of items that were found for it.

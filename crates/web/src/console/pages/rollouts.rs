@@ -1,4 +1,5 @@
-//! The list of rollouts, and the page that shows one rollout's waves and each failed tenant's error.
+//! The list of rollouts, and the page for a single rollout. That page shows the waves, and the error of each tenant
+//! that failed to migrate.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -151,8 +152,8 @@ fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
     };
     let first = match rollout.state() {
         State::Running => button(Emphasis::Plain, "pause", visit.t("Pause")),
-        // An `exec` rollout runs an external migration command from the operator's CLI, so the console cannot resume
-        // it. It also has no down scripts, so it gets no rollback button below.
+        // In an `exec` rollout, the operator's CLI runs an external migration command, so the console cannot resume
+        // the rollout. An `exec` rollout also has no down scripts, so it gets no rollback button below.
         State::Paused if !rollout.exec => button(Emphasis::Primary, "resume", visit.t("Resume")),
         _ => nothing(),
     };

@@ -52,8 +52,8 @@ fn find(wanted: &str) -> Option<(&'static str, &'static str)> {
     RUNBOOKS.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).copied()
 }
 
-/// If the document is a stub page, returns the target of its link. A stub page has only a title and the line `See
-/// [label](target).`
+/// If the document is a stub page, returns the target of its link. A stub page contains only a title and one line of
+/// the form `See [label](target).`
 fn forwards_to(document: &str) -> Option<&str> {
     let (_, body) = document.split_once('\n')?;
     let (_, rest) = body.strip_prefix("See [")?.split_once("](")?;
@@ -67,7 +67,7 @@ fn render(name: &str, document: &str) -> Markup {
 }
 
 /// Renders a link that appears in the runbook named `from`. The console serves only the runbooks, not the rest of the
-/// manual. A link to any other page is therefore shown as text, followed by that page's path.
+/// manual. So a link to a page that is not a runbook is shown as text, followed by that page's path.
 fn reference(from: &str, target: &str, label: &str) -> Markup {
     let (file, _) = target.split_once('#').unwrap_or((target, ""));
     let plain = label.replace('`', "");

@@ -34,14 +34,14 @@ pub(super) fn list(visit: &Visit, tenant: &v1::Tenant, members: &[v1::MemberActi
     }))
 }
 
-/// A session, and how many sessions wait for it, directly or indirectly.
+/// A session, and the number of sessions that it blocks directly or indirectly.
 struct Ranked<'a> {
     session: &'a DatabaseSession,
     waiters: usize,
 }
 
 impl Ranked<'_> {
-    /// Whether the session blocks others, and waits for no lock itself.
+    /// Whether the session blocks other sessions without being blocked itself.
     fn is_root_blocker(&self) -> bool {
         self.waiters > 0 && self.session.blocked_by.is_empty()
     }
@@ -204,8 +204,8 @@ impl Sessions<'_> {
         names.join(", ")
     }
 
-    /// The URL of the form that ends this exact session or cancels its statement. `None` if the user lacks the
-    /// permission, or if the session cannot be signalled.
+    /// Returns the URL of the form that ends `session` or cancels its statement. Returns `None` if the user may not
+    /// change the tenant, or if the session is not `cancellable`.
     fn href(&self, session: &DatabaseSession, verb: &str, statement_start: &str) -> Option<String> {
         let parameters: [(&str, &str); 5] = [
             ("subject", self.tenant.id.as_str()),

@@ -12,7 +12,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, read};
 
-/// A stream's page lists at most this many of its tables, and counts the rest.
+/// The maximum number of tables listed on a stream's page. The remaining tables are shown only as a count.
 const TABLES_SHOWN_MAX: usize = 50;
 
 /// Fetches the stream that is named in the URL path.
@@ -23,8 +23,9 @@ pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
-/// Renders one page of a list of streams. `tenant` limits the list to one tenant's streams. `parent` limits it to the
-/// per-tenant streams of one channel-wide stream. If both are empty, the list covers the whole fleet.
+/// Renders one page of a list of streams. `tenant` limits the list to one tenant's streams. `parent` is the id of a
+/// stream that covers all tenants of a schema channel, and limits the list to that stream's per-tenant child streams.
+/// If both arguments are empty, the list covers the whole fleet.
 pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::ListStreamsRequest {

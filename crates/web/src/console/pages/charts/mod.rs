@@ -1,4 +1,5 @@
-//! Charts of a tenant's or a group's last 24 hours, drawn as SVG, with the events that may explain them.
+//! Draws SVG charts of the load on a tenant or a group over the last 24 hours. The charts also mark events, such as
+//! failovers and rollouts, that may explain changes in the load.
 
 mod plot;
 
@@ -124,7 +125,8 @@ fn chart(visit: &Visit, metric: Metric, points: &[Point], start: Stamp, marks: &
     })
 }
 
-/// An event on a chart: a vertical line where it began, and a bar along the upper edge until it ended.
+/// Marks an event on a chart. A vertical line shows when the event began, and a bar along the upper edge shows how
+/// long it lasted.
 struct MarkLine {
     class: &'static str,
     path: String,

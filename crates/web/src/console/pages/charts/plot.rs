@@ -45,8 +45,8 @@ fn steps(heights: &[u8]) -> String {
     steps.concat()
 }
 
-/// The value at the chart's upper edge: a round number at or above the peak. Each metric has a minimum for this value,
-/// so that an idle tenant's noise does not fill the chart.
+/// Returns the value at the chart's upper edge, which is a round number at or above the peak. Each metric has a
+/// minimum for this value, so that the tiny fluctuations of an idle tenant are not scaled up to fill the chart.
 pub(super) fn top(metric: Metric, peak: f32) -> f32 {
     let peak = peak.max(match metric {
         Metric::QueryTime | Metric::Lag => 0.1,

@@ -134,8 +134,8 @@ fn shown(
     let Some(policy) = grant.visibility().and_then(|policies| policies.hiding_any()) else {
         return Some(shown);
     };
-    // The check below looks at the group's current tenants. That is not enough for a failed restore, whose alert may
-    // name a tenant that was deleted from the group.
+    // The code below decides what to show by looking at the group's current tenants. Skip it for an alert about a
+    // failed restore, because such an alert may name a tenant that was deleted from the group.
     let is_local = alert.kind != Kind::RestoreFailed;
     if let Some(group) = names.group.as_ref().filter(|_| is_local) {
         let placed = state.placed.get(group).into_iter().flatten();
@@ -157,8 +157,8 @@ fn shown(
     shown.count = 0;
     let is_visible = |id: &str| state.find_tenant(id).is_ok_and(|tenant| grant.sees(state, tenant));
     shown.tenants.retain(|tenant| is_visible(&tenant.id));
-    // Hide another principal's acknowledgement. Its note may name a tenant, and so may the principal's name if the
-    // principal is an API token.
+    // If another principal acknowledged the alert, hide that principal's note and name. The note may mention a
+    // tenant. If the principal is an API token, the token's name may mention a tenant too.
     let acknowledgement = shown.acknowledgement.as_mut();
     if let Some(theirs) = acknowledgement.filter(|one| one.principal != **call.caller.id()) {
         theirs.principal = "(not shown)".to_owned();

@@ -1,4 +1,5 @@
-//! AuditService: serves audit records, in the exact bytes that were hashed.
+//! AuditService: serves audit records, in the exact bytes that were hashed. The audit log is split into shards: one
+//! for each tenant, and one for the fleet.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ impl AuditService for AuditHandler {
     ) -> Result<Response<Self::TailRecordsStream>, Status> {
         let (call, wire) = self.ctx.admit(request)?;
         let mut tail = TailCursor::parse(&wire)?;
-        // By default the response includes everything acknowledged before the call.
+        // Read linearizably by default, so that the response includes every change that completed before this call.
         let level = read_level::level(wire.read.as_ref(), ReadConsistency::Linearizable)?;
         let reading = self.ctx.read(&call, level).await?;
         let grant = policy::authorize_role(&reading.state, &call.caller, call.action())?;
@@ -176,8 +177,8 @@ impl AuditHandler {
                     // A slow reader may lose its rights during the stream.
                     let newest = self.ctx.state();
                     let current = policy::authorize_role(&newest, &call.caller, call.action())?;
-                    // Checking whether the fleet's shard is hidden scans all tenants, and the grant caches the
-                    // result. So reuse the earlier grant if the policies have not changed.
+                    // To find out whether the fleet's shard is hidden, a grant must scan all tenants. Each grant
+                    // caches its result, so reuse the earlier grant if the policies have not changed.
                     let is_same = record.shard == FLEET && newest.policy_rev == reading.state.policy_rev;
                     if hiding(if is_same { &grant } else { &current }, &record.shard).is_some() {
                         tail.next = position + 1;
@@ -249,8 +250,8 @@ impl AuditHandler {
     }
 }
 
-/// The policy that hides a shard from the caller. Records in the fleet's shard can name any tenant, so a policy that
-/// hides any tenant also hides the fleet's shard.
+/// Returns the policy, if any, that hides a shard from the caller. Records in the fleet's shard can name any tenant,
+/// so a policy that hides even one tenant also hides the fleet's shard.
 fn hiding(grant: &RoleGrant<'_>, shard: &str) -> Option<Arc<str>> {
     let policies = grant.visibility()?;
     match TenantId::parse(shard) {

@@ -31,7 +31,7 @@ use crate::policy::{self, RoleGrant};
 use crate::sign_in::names;
 
 const FILTER_BYTES_MAX: usize = 500;
-/// A suffix of the page token. It means that the `person` filter has so far matched no principal and no record.
+/// This suffix is added to the page token while the `person` filter has matched no principal and no record.
 const UNKNOWN_NAME: &str = " ?";
 const LEADER_TIME: Duration = Duration::from_secs(2);
 /// The time limit for searching the audit store. Clients wait ten seconds for the entire call. The search also stops
@@ -60,8 +60,9 @@ pub(crate) async fn sync(
         return ctx.at_leader_once(call, &wire).await;
     }
     if !wire.segments.is_empty() {
-        // Confirm leadership, because a deposed leader must not write. The read also catches up, because a new leader
-        // must know every tenant.
+        // Read linearizably, for two reasons. The read confirms that this node is still the leader, and a deposed
+        // leader must not write records. The read also brings a new leader's State up to date, so that the State
+        // includes every tenant.
         let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
         let removed = || convert::refusal(&Refusal::GroupNotFound(format!("of agent {member}")));
         state.group_of_agent(&member).ok_or_else(removed)?;
@@ -72,8 +73,9 @@ pub(crate) async fn sync(
 
 /// Searches the audit logs on the node that received the call.
 ///
-/// The leader holds PostgreSQL's newest records in memory until they are in the audit store. A follower gets these
-/// records by forwarding the call to the leader. A forwarded call returns only these records.
+/// The leader holds PostgreSQL's newest records in memory until they are written to the audit store. A follower gets
+/// these records by forwarding the call to the leader. For a forwarded call, the leader searches only the records in
+/// its memory.
 pub(crate) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -93,7 +95,8 @@ pub(crate) async fn list(
     let is_visible = |tenant: Option<&TenantId>| sees(&grant, tenant);
     let mut not_searched = Vec::new();
     if wire.log != REGISTRY {
-        // Search the leader's memory before the store, so that a record that is stored meanwhile is not missed.
+        // Search the leader's memory first, and the audit store second. In the opposite order, the search would miss
+        // a record that moves from memory to the store in between.
         if ctx.node.consensus.is_leader() {
             let offered = search::waiting(&ctx.node, &ids, &is_visible, hits).await;
             hits = offered.ok_or_else(status::stopping)?;
@@ -192,8 +195,8 @@ fn read_token(text: &str) -> Option<(Stamp, Key)> {
     Some((Stamp(since.parse().ok()?), (Stamp(time.parse().ok()?), id.to_owned())))
 }
 
-/// Whether the caller may see a tenant's records. `None` means the records of the fleet or of a server. These records
-/// can name any tenant, so the caller needs access to all tenants.
+/// Whether the caller may see a tenant's records. If `tenant` is `None`, the records are about the fleet or a server.
+/// Such records can name any tenant, so the caller then needs access to all tenants.
 fn sees(grant: &RoleGrant<'_>, tenant: Option<&TenantId>) -> bool {
     match tenant {
         Some(id) => grant.principal().scope.holds(id) && grant.sees_id(id),

@@ -164,15 +164,15 @@ fn shown_behind(behind: Behind) -> v1::ca::Behind {
     }
 }
 
-/// Refuses to revert to a root that can no longer issue certificates.
+/// Refuses to revert a rotation if the old CA can no longer issue certificates.
 fn check_revertible(state: &State) -> Result<(), Status> {
     let Some(rotation) = state.ca.rotation.as_ref().filter(|rotation| rotation.stage == Stage::Issuing)
     else {
         return Ok(());
     };
     let chain = bundle::certificates(&rotation.other.issuing_chain_pem);
-    // If the registry holds the root's key, it renews an expired issuing CA at once, so check the root's expiry.
-    // Otherwise check the issuing CA's expiry.
+    // If the registry holds the old root's key, it can renew an expired issuing CA at once. Only the root's expiry
+    // matters in that case. Without the key, check the issuing CA's expiry.
     let limit = chain.get(usize::from(rotation.other.root_key.is_some()));
     match limit.is_some_and(|certificate| certificate.not_after > SystemTime::now()) {
         true => Ok(()),

@@ -135,7 +135,7 @@ fn status_of(state: &State) -> v1::CheckpointStatus {
         Lock::NotChecked => v1::ObjectLockStatus::NotChecked,
     };
     // While a request for a new checkpoint is pending, do not report that an earlier checkpoint is missing from the
-    // store. The waiting caller would take that error to mean that its request failed.
+    // store. A caller that is waiting for the new checkpoint would conclude that its request had failed.
     let loss = audit_log::presence::recent_loss(state, controllers::now(state))
         .filter(|_| known.requested.is_none());
     v1::CheckpointStatus {

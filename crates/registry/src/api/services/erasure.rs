@@ -53,8 +53,8 @@ impl ErasureService for ErasureHandler {
             return Err(status::odd_answer("an operation"));
         };
         let found = self.ctx.find_operation(&outcome.state, operation).await?;
-        // `family` reads audit records from the archive. A dry run's State includes a record that never reaches the
-        // archive, so after a dry run use the real State.
+        // `family` reads audit records from the archive. The State that a dry run returns refers to a record that is
+        // never written to the archive. After a dry run, therefore, pass the committed State.
         let recorded = if wire.validate_only { &state } else { &outcome.state };
         let family = self.family(&call, recorded, tenant).await?;
         let liveness = self.ctx.liveness().await;
@@ -83,7 +83,7 @@ impl ErasureService for ErasureHandler {
 }
 
 impl ErasureHandler {
-    /// How long the registry's own backups are kept. `None` if this node takes none.
+    /// How long the registry's own backups are kept. `None` if this node does not back up the registry.
     fn kept_ms(&self) -> Option<u64> {
         let published = self.ctx.node.consensus.published();
         let is_automatic = !self.ctx.node.automatic_backups.stores(&published.state).is_empty();

@@ -1,5 +1,5 @@
-//! Reports grpc.health.v1 statuses to load balancers. Without a quorum, ResolverService is still reported as serving.
-//! TenantService needs a quorum to write, so it is then reported as not serving.
+//! Reports grpc.health.v1 statuses to load balancers. ResolverService is reported as serving even without a quorum.
+//! TenantService is reported as serving only while there is a quorum, because its writes need a quorum.
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ use crate::archive::{Archive, ArchiveError};
 const CHUNK: u64 = 512;
 /// The maximum number of records that a call reads for one tenant.
 const RECORDS_MAX: u64 = 200_000;
-/// If the fleet has had more tenants than this, origins are looked up only for tenants that the State marks as copies.
+/// A limit on the number of existing and deleted tenants. Above this limit, `origins` reads the first audit record
+/// only of the tenants that the State marks as clones.
 const TENANTS_MAX: usize = 50_000;
 
 /// Where each tenant came from, according to the first record of each audit chain.
@@ -68,8 +69,8 @@ pub(super) fn origins(archive: &Archive, state: &State) -> Result<Origins, Archi
     Ok(origins)
 }
 
-/// Returns the log of access to a tenant from the time `since` onwards. Also adds the exports and streams of that
-/// period to `family`.
+/// Returns a tenant's access log, starting at `since`. Also adds the exports and streams of that period to `family`,
+/// which lists everything that received the tenant's rows.
 pub(super) fn read(
     archive: &Archive,
     state: &State,
@@ -79,7 +80,7 @@ pub(super) fn read(
 ) -> Result<AccessLog, ArchiveError> {
     let mut log = AccessLog::default();
     let cut = scan(archive, state, tenant, since, |record| {
-        // A clone's first record counts as access to its original, not to the clone.
+        // The record that created a clone counts as access to the original tenant, not as access to the clone.
         if audit::detail::original_of(record).is_none() {
             log.add(record);
         }

@@ -46,7 +46,8 @@ impl IntegrityService for IntegrityHandler {
                     let report = reports.of(&member.name, wall());
                     let report = report.filter(|_| !state.is_silent(&member.name));
                     let mut result = convert::database(&state, group, member, tenant, report);
-                    // After an agent's restart or a leader change there is no report yet, but the agent will send one.
+                    // Show a requested check as pending even if there is no report. The report is missing just after
+                    // an agent's restart or a leader change, but the agent will send a new report.
                     let will_answer =
                         !state.is_silent(&member.name) && member.facts.steps.contains(CAPABILITY);
                     result.pending |= is_requested && will_answer;
@@ -158,7 +159,8 @@ fn select<'a>(
                 tenants.partition(|tenant| grant.sees(state, tenant));
             let mut databases: Vec<_> = seen.into_iter().map(Some).collect();
             // Include the rest of the server's data only if the caller may see every tenant in the group. That data
-            // includes the databases that restores replaced, so its check result could name any of those tenants.
+            // includes tenants' old databases, which were replaced by a restore. The result of checking it could
+            // therefore name any tenant in the group.
             databases.extend(hidden.is_empty().then_some(None));
             Ok((group, databases))
         }

@@ -35,12 +35,12 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(3_600);
 const STATEMENT_BYTES_MAX: usize = 32 << 10;
 /// An audit record shows at most this many characters of a statement.
 const STATEMENT_CHARS_SHOWN: usize = 500;
-/// A call stops waiting this long before its deadline. That leaves time to release a login that is not ready, and to
-/// respond.
+/// How long before its deadline a call stops waiting. The margin leaves time to release a login that is not ready, and
+/// to respond.
 const MARGIN: Duration = Duration::from_secs(1);
 const SYNC_WAIT: Duration = Duration::from_secs(2);
-/// The minimum pause between two checks of the State by a waiting call. Without the pause, every change of the State
-/// would wake every waiting call, and there can be thousands of changes a second.
+/// A waiting call pauses at least this long before it checks the State again. Without the pause, every change of the
+/// State would wake every waiting call, and there can be thousands of changes a second.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
 /// The SCRAM iteration count. Some drivers refuse a lower count.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
@@ -356,9 +356,9 @@ fn login_id(text: &str) -> Result<LoginId, BadField> {
 
 /// Builds the audit record's reason from the caller's reason and the SQL statement.
 ///
-/// Only the statement's keywords are kept. The registry cannot distinguish an identifier from a value, so any other
-/// word may be personal data, and the audit log cannot be erased. PostgreSQL's own record of the statement has the
-/// identifiers.
+/// Only the statement's keywords are kept, because personal data could never be erased from the audit log. Any other
+/// word may be personal data, since the registry cannot distinguish an identifier from a value. PostgreSQL's own
+/// record of the statement includes the identifiers.
 fn audited_reason(reason: String, statement: &str) -> Result<String, BadField> {
     let reason = parse::reason(reason)?;
     if statement.len() > STATEMENT_BYTES_MAX {

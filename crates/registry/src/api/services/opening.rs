@@ -15,8 +15,8 @@ use crate::api::middleware::admission::AdmittedCall;
 use crate::policy;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the commit before responding to the agent's report. The response renews the primary's lease,
-/// so a slow disk must not delay the response for long.
+/// How long to wait for the commit before responding to the agent's report. The wait is short because the response
+/// renews the primary's lease, and a slow disk must not delay that renewal.
 const CALLER_WAIT_MAX: Duration = Duration::from_millis(100);
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -53,8 +53,8 @@ pub(super) fn awaited_from(state: &State, group: &Group, agent: &Name) -> u64 {
     awaited.and_then(primary_opening::Opening::newest).unwrap_or_default().0
 }
 
-/// Waits until the primary accepts the connections that this change allows, so that the caller can connect at once.
-/// A timeout is not an error, because the change is already committed.
+/// Waits until the primary confirms that it accepts connections after the change in `outcome`, which is a resume or an
+/// unfence. The caller can then connect at once. A timeout is not an error, because the change is already committed.
 pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mut ProposalOutcome) {
     let revision = outcome.revision;
     let is_awaited = |state: &State| {
@@ -72,7 +72,7 @@ pub(super) async fn wait(ctx: &HandlerContext, call: &AdmittedCall, outcome: &mu
     }
 }
 
-/// Shows the group as still promoting until its new primary accepts tenants' connections.
+/// Sets the phase in `status` to `Promoting` while the group's new primary does not yet accept tenants' connections.
 pub(super) fn show(state: &State, group: &Group, status: &mut ReplicationStatus) {
     let is_awaited = primary_opening::of(state, group).is_some_and(|opening| opening.group.is_some());
     let is_healthy = status.phase() == ReplicationPhase::Steady && status.blocker.is_empty();

@@ -41,8 +41,8 @@ use crate::policy::{self, Intent};
 
 /// The most messages queued for the agent. A slow agent slows only its own session.
 const QUEUE_MAX: usize = 64;
-/// The maximum number of step reports that are proposed at once. The same number can wait in the queue. It equals the
-/// number of steps that an agent can run at once.
+/// The maximum number of step reports that are proposed at once, and also the size of their queue. This limit equals
+/// the number of steps that an agent can run at once.
 const REPORTS_MAX: usize = 64;
 /// How long the node waits for the agent's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,7 +132,8 @@ impl Session {
 
     async fn welcome(&self, hello: Hello, outbox: &Outbox) -> Result<(), Status> {
         let call = self.call_now();
-        // The agent may have joined through another node a moment ago.
+        // If this node's State lacks the agent, catch up with the leader. The agent may have joined through another
+        // node a moment ago.
         let state = self.ctx.state_with(&call, |state| state.group_of_agent(&self.agent).is_some()).await?;
         let reading = self.ctx.stale();
         let group = self.group(&state)?;
@@ -182,7 +183,7 @@ impl Session {
         }
     }
 
-    /// Sends the records that the agent must store, whenever its group changes.
+    /// Sends the signed records that the agent must store, and sends new ones whenever the agent's group is modified.
     async fn records(&self, mut delivered: DeliveredRecords, outbox: &Outbox) -> Result<(), Status> {
         loop {
             let state = self.ctx.state();
@@ -234,8 +235,8 @@ impl Session {
                     self.beat(beat, outbox).await?;
                     queues.facts.send_replace(facts);
                 }
-                // The agent sends a report only once, so wait for space in the queue instead of dropping the report.
-                // The send cannot fail, because the queue's receiver is still alive.
+                // The agent sends a report only once per session, so wait for space in the queue instead of dropping
+                // the report. The send cannot fail, because the queue's receiver is still alive.
                 Some(Up::Report(report)) => drop(queues.reports.send(report).await),
                 Some(Up::Findings(round)) => queues.rounds.put(round),
                 Some(Up::Health(health)) => queues.healths.put(health),
@@ -318,7 +319,7 @@ impl Session {
         put(outbox, Down::BeatAck(ack)).await
     }
 
-    /// The group's settings, if the agent has not applied them yet or must restart PostgreSQL.
+    /// Returns the group's settings if the agent has not applied them yet, or if the agent must restart PostgreSQL.
     async fn config_to_apply(&self, facts: Option<&MemberFacts>) -> Option<GroupConfig> {
         let status = facts?.config.as_ref()?;
         let state = self.ctx.state();
@@ -414,8 +415,8 @@ impl Session {
         put(outbox, Down::ReportAck(ReportAck { key, refused })).await
     }
 
-    /// Proposes the new findings from one round of isolation checks. The agent resends them until they are
-    /// acknowledged.
+    /// Proposes the new findings from one round of isolation checks. The agent resends the findings until this node
+    /// acknowledges them.
     async fn findings(&self, wire: Findings, outbox: &Outbox) -> Result<(), Status> {
         let found = convert::found_from_wire(wire.found)?;
         let scope = convert::scope_from_wire(wire.scope)?;
@@ -486,7 +487,8 @@ impl Session {
         group.ok_or_else(|| convert::refusal(&Refusal::GroupNotFound(format!("of agent {}", self.agent))))
     }
 
-    /// The session's call with a new deadline for one proposal, because a session outlives its original deadline.
+    /// Returns a copy of the session's call with a new deadline, for use in one proposal. The call's original deadline
+    /// cannot be used, because a session lasts longer than that deadline.
     fn call_now(&self) -> AdmittedCall {
         AdmittedCall { deadline: Instant::now() + PROPOSE_TIMEOUT, ..self.call.clone() }
     }

@@ -1,6 +1,6 @@
 //! A bounded queue in which an agent's messages wait to be proposed, so that they do not delay the agent's heartbeats.
 //!
-//! A full queue drops new messages, so it is only for messages that the agent repeats anyway.
+//! A full queue drops new messages. Use this queue only for messages that the agent repeats anyway.
 
 use tokio::sync::mpsc;
 

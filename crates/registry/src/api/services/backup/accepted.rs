@@ -1,5 +1,5 @@
-//! Lists accepted differences in an evacuation's report. With `accept_differences`, a tenant's data may be loaded on
-//! the new group even if the result differs from the original.
+//! Adds accepted differences to the report of an evacuation (a drain, upgrade or recovery of a group). With
+//! `accept_differences`, a tenant's data may be loaded on the new group even if the result differs from the original.
 
 use reeve_convert as convert;
 use reeve_domain::State;

@@ -1,8 +1,8 @@
 //! Gives an agent the backup store's credentials and the backup key that the agent needs for an open step.
 //!
-//! The registry keeps no backup key. Each tenant's key is kept in the backup store, encrypted with the root key and
-//! bound to that tenant. An agent gets a key in only two cases: it has a step that is committed and recorded in the
-//! audit log, or it must copy one of the tenant's backups.
+//! The registry does not store the tenants' backup keys. Each tenant's key is kept in the backup store, encrypted with
+//! the root key and bound to that tenant. An agent gets a tenant's key only if one of its steps needs the key, or if
+//! it must copy one of the tenant's backups. The step must already be committed and recorded in the audit log.
 
 use reeve_convert as convert;
 use reeve_domain::backup::deleted::marker;
@@ -66,7 +66,8 @@ pub(crate) async fn key(
     let object = wrapped_key.clone();
     let opened =
         blocking(move || with_object(&first_id, &object, || tenant_key::open(&keys, &tenant, &object)));
-    // `later` builds the errors that may be temporary. They do not mean that a backup is damaged.
+    // `later` builds the error for a failure that may be temporary. Such an error does not mean that a backup is
+    // damaged.
     let later = |why: String| convert::refusal(&Refusal::Keys(why));
     let why =
         "cannot be decrypted: it is damaged, belongs to another tenant, or was made with another root key";
@@ -126,8 +127,8 @@ pub(super) fn copy_message(
     copy.map(|copy| store_message(authority, copy)).transpose()
 }
 
-/// Encrypts a bucket's access key and secret key. They must not contain a line break, because a line break separates
-/// the two.
+/// Encrypts a bucket's access key and secret key. The two keys are joined with a line break, so neither key may
+/// contain a line break.
 pub(super) fn seal_keys(
     authority: &Authority,
     store: &Name,

@@ -174,8 +174,8 @@ pub(super) async fn cancel(
     Ok(v1::CancelEvacuationResponse { evacuation })
 }
 
-/// Proposes an evacuation command. A dry run also previews each waiting tenant, to show whether the tenant could start
-/// now.
+/// Proposes an evacuation command. For each tenant that is waiting to be evacuated, a dry run also shows whether that
+/// tenant's evacuation could start now.
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,

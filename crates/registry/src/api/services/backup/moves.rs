@@ -27,7 +27,7 @@ use crate::controllers;
 use crate::policy::{self, Intent};
 
 /// The time limit for fetching the sizes of all databases in a group. A follower asks the leader for each size
-/// separately. Sizes that are not fetched in time are estimated from backups.
+/// separately. If a size is not fetched in time, it is estimated from the tenant's backups.
 const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn start(
@@ -109,8 +109,8 @@ pub(crate) async fn sync(
         return Err(error::status(Reason::PermissionDenied, "only an agent makes this call", &[]));
     };
     let order = convert::online::hold_from_wire(agent, wire)?;
-    // Read linearizably. A stale State could show the tenant's writes as still paused for the switch to the new
-    // group, although they have resumed.
+    // Read linearizably. The tenant's writes are paused during the switch to the new group. A stale State could still
+    // show that pause after the writes have resumed.
     let mut state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let permit = policy::decide(&state, &call.caller, call.action(), None)?;
     let operation = switch::followed(&state, &order).map_err(|refusal| convert::refusal(&refusal))?;

@@ -1,4 +1,4 @@
-//! Builds the command that makes an unknown database a tenant again.
+//! Builds the command that reclaims a database that is unknown to the registry. The database becomes a tenant again.
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::TenantId;

@@ -1,5 +1,5 @@
 //! Sends agents their orders to test or copy backup stores, and records the agents' reports. Also returns the results
-//! of a store's test, which the API calls a check.
+//! of such a test. In the API, a test of a store is called a "check".
 
 use reeve_convert::{self as convert, BadField, backup_store};
 use reeve_domain::backup::store::check::Check;

@@ -113,7 +113,7 @@ impl CdcService for CdcHandler {
 }
 
 /// Checks the caller's role, and returns whether the call must go to the leader. Before cluster version 10 the call is
-/// not forwarded: no stream can exist yet, and the leader may not know the RPC.
+/// not forwarded, because no stream can exist yet and the leader may be too old to support the RPC.
 fn is_for_leader(ctx: &HandlerContext, call: &AdmittedCall) -> Result<bool, Status> {
     let state = ctx.state();
     policy::authorize_role(&state, &call.caller, call.action())?;

@@ -19,7 +19,7 @@ use crate::authority::Authority;
 /// Once a response reaches this size, the rules of the remaining streams are left out. The agent gets those rules in
 /// later responses.
 const RULES_BYTES_MAX: usize = 2 << 20;
-/// The maximum size of all orders. It leaves space in the message for the allowed hosts.
+/// The maximum total size of the orders. The rest of the message is reserved for the list of allowed hosts.
 const ORDERS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (128 << 10);
 
 /// Builds the orders for a group's streams. `reports` show which rules the agent already has.
@@ -46,8 +46,9 @@ pub(super) fn of_group(
         if can_omit && reports.iter().any(is_known) {
             continue;
         }
-        // A stream that uses only the features of release 0.2 may be run by a 0.2 agent, which cannot get the rules
-        // in a later response. Always send the rules of such a stream. They always fit in the message.
+        // An agent of release 0.2 cannot receive a stream's rules in a later response. Such an agent may run any
+        // stream that uses only the features of 0.2, so never postpone the rules of those streams. These rules always
+        // fit in the message.
         let is_of_0_2 = view.definition.capability() != EDIT_CAPABILITY;
         let limit = if has_rules && !is_of_0_2 { RULES_BYTES_MAX } else { ORDERS_BYTES_MAX };
         let size = rules_bytes(view);
@@ -133,9 +134,9 @@ fn last(authority: &Authority, id: &StreamId, ended: &Ended, now: Stamp) -> Resu
     })
 }
 
-/// Masking rules that allow no column to be sent. They are a safeguard for an agent that was just downgraded. Such an
-/// agent knows neither `rules_omitted` nor `end_reason`, so it would treat an order without rules as an order to send
-/// all rows, unmasked.
+/// Returns masking rules that forbid sending any column. These rules are a safeguard in case the agent was just
+/// downgraded. An older agent ignores `rules_omitted` and `end_reason`, so it would treat an order without rules as an
+/// order to send all rows, unmasked.
 fn no_rows() -> Option<v1::MaskRules> {
     Some(v1::MaskRules::default())
 }

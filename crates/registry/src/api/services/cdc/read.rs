@@ -147,8 +147,8 @@ fn of_tenant(view: &View<'_>, status: &status::Status<'_>) -> v1::Stream {
     }
 }
 
-/// Builds a channel's stream from `members`, the streams of the channel's tenants. The result has their worst state
-/// and their greatest lag. If one member's lag is unknown, the channel's lag is unknown too.
+/// Builds a channel's stream from `members`, the streams of the channel's tenants. The result shows the worst state
+/// and the greatest lag among those streams. If the lag of one of them is unknown, the channel's lag is unknown too.
 fn of_channel(definition: &Definition, members: &[&(&View<'_>, status::Status<'_>)]) -> v1::Stream {
     let ordered = members.iter().filter(|(view, _)| view.is_ordered());
     let measured: Option<Vec<_>> = ordered.map(|(_, status)| status.with_lag()).collect();

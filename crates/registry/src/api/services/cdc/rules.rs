@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::api::status;
 
-/// The size limit of stored rules until all nodes are upgraded from release 0.2.
+/// The size limit for stored rules. It applies until all nodes are upgraded from release 0.2.
 const RULES_BYTES_MAX_0_2: usize = 32 << 10;
 
 /// Parses table names, and returns them sorted, as "schema.table". An error gives the index of the first invalid name.
@@ -27,8 +27,10 @@ pub(super) fn tables(field: &str, names: &[String]) -> Result<Vec<String>, BadFi
     parse(field.to_owned(), names)
 }
 
-/// Encodes the rules for storage. Rules for tables outside `tables` are kept if they fit, because the parent and child
-/// tables of a listed table need rules too. `tables` must be sorted.
+/// Encodes the masking rules for storage. `tables` must be sorted.
+///
+/// The parent and child tables of a listed table need rules too. Rules for tables that are not in `tables` are
+/// therefore kept, unless the result would exceed the size limit.
 pub(super) fn encode(
     rules: Option<&v1::MaskRules>,
     tables: &[String],

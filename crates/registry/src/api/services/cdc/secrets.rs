@@ -33,7 +33,8 @@ pub(super) struct Secrets {
     /// The signing secret from before the last rotation.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub former_secret: String,
-    /// The edit that generated `signing_secret`. Only a retry of that edit gets the secret again.
+    /// The id of the edit request that generated `signing_secret`. The registry returns the secret to a caller again
+    /// only if the caller retries that request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_by: Option<StreamId>,
 }

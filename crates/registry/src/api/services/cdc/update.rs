@@ -158,7 +158,8 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// The credentials after the edit. A token that was given for one host must not be sent to another.
+    /// Returns the sink's credentials after the edit. Refuses to keep a stored token or stored NATS credentials if the
+    /// sink's host changes, because they must not be sent to a different host.
     fn credentials(
         &self,
         stored: v1::SinkCredentials,

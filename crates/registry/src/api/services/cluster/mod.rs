@@ -120,7 +120,7 @@ impl ClusterService for ClusterHandler {
         let permit = policy::for_node_removal(&state, &call.caller, node)?;
         let whole = format!("{}/{node}", state.cluster.name);
         parse::confirmed(&wire.confirm, &whole, "the cluster and the node", wire.validate_only)?;
-        // Only the leader knows which nodes respond and have free space.
+        // Forward the call to the leader. Only the leader knows which nodes are reachable and have free disk space.
         if !consensus.is_leader() {
             let removed = self.ctx.at_leader(&call, &wire, |_| false).await?;
             // Catch up with the leader, so that the next read on this node shows the removal. Skip this if the
@@ -159,8 +159,9 @@ impl ClusterService for ClusterHandler {
         let state = self.ctx.state();
         let permit = policy::decide(&state, &call.caller, call.action(), None)?;
         if !consensus.is_leader() {
-            // Find out first which node is the current leader. `at_leader` takes a later change of leader as proof
-            // that the transfer succeeded, so it must not start from an outdated leader.
+            // Read linearizably first, so that this node knows the current leader. `at_leader` treats a change of
+            // leader as proof that the transfer succeeded. If this node still had an earlier leader on record,
+            // `at_leader` could mistake an old change of leader for the transfer.
             self.ctx.read(&call, ReadConsistency::Linearizable).await?;
             let is_transfer_target =
                 |leader: u64| !wire.validate_only && [0, leader].contains(&wire.to_node_id);
@@ -226,8 +227,9 @@ impl ClusterService for ClusterHandler {
 }
 
 impl ClusterHandler {
-    /// Removes the former id of a node that has rejoined, by making the same RemoveNode call as an admin would. If the
-    /// other nodes still need that id's vote for a quorum, the id stays a member, and the JoinNode response lists it.
+    /// Removes the former id of a node that has rejoined, by making the same RemoveNode call as an admin would. The
+    /// removal is refused if it would put the quorum at risk. The former id then stays a member, and the JoinNode
+    /// response lists it.
     async fn remove_former_node(&self, call: &AdmittedCall, former: NodeId, is: NodeId) {
         let order = v1::RemoveNodeRequest {
             request_id: format!("node-{is}-was-{former}"),

@@ -1,5 +1,5 @@
-//! Looks for missing or unreadable objects in the audit store, and reports them in the audit log checks of a
-//! compliance report.
+//! Looks for missing or unreadable objects in the audit store. A compliance report shows these faults in its checks of
+//! the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

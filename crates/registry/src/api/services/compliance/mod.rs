@@ -22,7 +22,8 @@ use crate::policy;
 
 const ACCESS_DAYS_DEFAULT: u32 = 90;
 const ACCESS_DAYS_MAX: u32 = 3_660;
-/// No more tenants are added to a page once building the page has taken this long, or its size exceeds `PAGE_BYTES`.
+/// The time limit for building one page. No more tenants are added after this time, or once the page is larger than
+/// `PAGE_BYTES`.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 512 << 10;
 

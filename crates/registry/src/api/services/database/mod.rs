@@ -29,7 +29,7 @@ pub(crate) struct DatabaseHandler {
 /// Selects findings.
 struct FindingFilter {
     tenant: Option<TenantId>,
-    /// The tenant's group. Findings about the whole group concern the tenant too.
+    /// The group that hosts `tenant`. An open, critical finding about this whole group also matches the filter.
     placed: Option<Name>,
     group: Option<Name>,
     closed: bool,

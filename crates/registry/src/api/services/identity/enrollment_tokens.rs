@@ -25,8 +25,8 @@ const SUBJECTS_MAX: usize = 64;
 const CLAIM_BYTES_MAX: usize = 512;
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
-/// Creates a token. The secret is not stored, so a retry could not get the original response. The call therefore has
-/// no request id.
+/// Creates a token. This call takes no request id. A request id lets a retry get the original response, but that
+/// response contains the token's secret, which the registry does not store.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

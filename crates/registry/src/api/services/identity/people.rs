@@ -61,7 +61,8 @@ pub(super) async fn update(
 }
 
 /// Lists the valid tokens that a revoked principal created, and any other identities that belong to the same person.
-/// Revoking a principal revokes neither, because applications may depend on the tokens.
+/// Revoking a principal does not revoke these tokens, because applications may depend on them. It does not revoke the
+/// other identities either.
 pub(crate) fn remaining_access(state: &State, revoked: &str) -> Vec<v1::RemainingAccess> {
     let now = controllers::now(state);
     let role_of = |id: &str| state.principals.get(id).filter(|known| !known.revoked).map(|known| known.role);

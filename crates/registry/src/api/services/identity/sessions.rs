@@ -99,8 +99,8 @@ pub(super) async fn sign_out(
     Ok(v1::SignOutResponse {})
 }
 
-/// Answers from this node's State. The session's use is recorded in the background, so that a console page does not
-/// wait for a quorum.
+/// Checks the caller's session against this node's State. The time of the session's last use is updated in the
+/// background, so that a console page does not wait for a quorum.
 pub(super) async fn check(
     ctx: &HandlerContext,
     call: &AdmittedCall,

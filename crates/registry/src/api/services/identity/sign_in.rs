@@ -103,7 +103,8 @@ pub(super) async fn finish_device(
     parse::csr("csr_pem", &wire.csr_pem)?;
     check_code("token", &wire.token)?;
     let provider = provider(ctx).await?;
-    // The provider issues its tokens only once, so first check that there is a quorum to store the session.
+    // Check that there is a quorum before polling the provider. The provider issues its tokens only once, so they
+    // would be lost if the session could not be stored.
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;
     let confirmed = match provider.poll_device(&wire.token).await? {
         DevicePoll::Approved(confirmed) => *confirmed,
@@ -146,9 +147,9 @@ pub(super) async fn finish_browser(
     wire: v1::FinishBrowserSignInRequest,
 ) -> Result<v1::FinishBrowserSignInResponse, Status> {
     let flow = code_flow(ctx, &wire.token)?;
-    // The secret comes from the browser's sign-in cookie, and is empty if there is no cookie. Anyone can compute the
-    // OAuth state of an empty secret, so refuse such a secret. Otherwise any browser without the cookie could pass
-    // the check.
+    // The OAuth `state` parameter is derived from `wire.token`, the secret in the browser's sign-in cookie. Without a
+    // cookie the secret is empty, and anyone can compute the matching `state`. Refuse an empty secret, or any browser
+    // without the cookie could pass this check.
     if wire.token.is_empty() || flow.state() != wire.state {
         return Err(failed("the provider's answer belongs to another browser or to an earlier sign-in"));
     }

@@ -16,8 +16,8 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::controllers;
 use crate::policy::{self, Intent};
 
-/// Creates a token. The secret is not stored, so a retry could not get the original response. The call therefore has
-/// no request id.
+/// Creates a token. This call takes no request id. A request id lets a retry get the original response, but that
+/// response contains the token's secret, which the registry does not store.
 pub(super) async fn create(
     ctx: &HandlerContext,
     call: &AdmittedCall,

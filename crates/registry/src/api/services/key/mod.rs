@@ -1,5 +1,5 @@
-//! KeyService: lists the keys, and stages changes of the key ring. The node that receives a call contacts the key
-//! provider itself.
+//! KeyService: lists the keys, and stages changes to the key ring. A staged ring takes effect once every node has
+//! decrypted it. The node that receives a call contacts the key provider directly.
 
 mod list;
 mod stores;
@@ -208,8 +208,8 @@ impl KeyHandler {
         Ok(state)
     }
 
-    /// Checks the caller's proof that it holds the root key. The proof is required because a caller that chooses the
-    /// provider or the recovery key gains access to every backup.
+    /// Checks the caller's proof that it holds the root key. This proof is required for setting the key provider or
+    /// the recovery key, because either change can give the caller access to every backup.
     fn check_proof(&self, state: &State, subject: &str, proof: &[u8]) -> Result<(), Status> {
         let expected = current_ring(&self.ctx, state)?.proof(subject);
         let why = "was not made with the current root key; if the keys changed a moment ago, try again";
@@ -238,7 +238,8 @@ impl KeyHandler {
             error => status::internal("making a key ring", &error),
         })?);
         let state = self.propose(call, common, Order::Stage { purpose, ring }).await?;
-        // A retry stages no new ring, so `generation` may be higher than any generation in the State.
+        // If this call is a retry, it staged no new ring, and `generation` may not exist. Never return a higher
+        // generation than the State has.
         Ok(generation.min(state.keys.generation))
     }
 
@@ -274,7 +275,8 @@ pub(super) fn with_object<T>(
     object: &[u8],
     work: impl FnOnce() -> Result<T, Error>,
 ) -> Result<Option<T>, String> {
-    // Check the ring's id: two clusters may share a key provider, and that provider would decrypt the objects of both.
+    // Check that the object belongs to this cluster, which is identified by the id of its first key. Two clusters may
+    // share a key provider, and that provider would decrypt the objects of both clusters.
     if reeve_keys::tenant_key::ring_of(object).is_some_and(|ring| ring.first != first_id) {
         return Ok(None);
     }

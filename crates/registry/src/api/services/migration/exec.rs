@@ -1,4 +1,5 @@
-//! Builds templates and starts rollouts for channels whose migrations are applied by the caller's own command.
+//! Builds templates and starts rollouts for `reeve rollout exec`. In such a rollout, the caller's own migration tool
+//! applies the channel's migrations.
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::Answer;

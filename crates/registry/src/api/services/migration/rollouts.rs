@@ -202,8 +202,8 @@ fn check_name(text: &str) -> Result<(), BadField> {
     }
 }
 
-/// Returns a rollout with its running and failed tenants, and the reason if the rollout is waiting. The caller must be
-/// allowed to see every tenant of the rollout.
+/// Returns a rollout, and lists the tenants whose migration is running or has failed. If the rollout is waiting, the
+/// result also gives the reason. The caller must be allowed to see every tenant of the rollout.
 async fn detailed(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -1,4 +1,4 @@
-//! Removes the slots of streams that cannot continue.
+//! Removes the replication slots of change streams that cannot continue.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const END_SENDERS: &str =
     of_slots!("SELECT pg_terminate_backend(active_pid, 5000)", "active_pid IS NOT NULL");
 /// Skips temporary slots, which are dropped when their WAL sender exits.
 const DROP_SLOTS: &str = of_slots!("SELECT pg_drop_replication_slot(slot_name)", "NOT temporary");
-/// A standby drops its temporary copy of a dropped slot within about two seconds; see
+/// After the primary drops a slot, a standby drops its temporary copy of that slot within about two seconds. See
 /// `replication/standby/slot_sync.rs`.
 const COPIES_DROPPED_AFTER: Duration = Duration::from_secs(3);
 

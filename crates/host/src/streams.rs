@@ -1,4 +1,4 @@
-//! The state of change streams that replication and the isolation check also need.
+//! State that the change streams share with the replication code and the isolation check.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -10,7 +10,8 @@ use tokio::time::Instant;
 /// The state that one instance's change streams share with replication and the isolation check.
 #[derive(Default)]
 pub struct StreamState {
-    /// The WAL up to here survives any failover that is not forced. The value can decrease, so do not cache it.
+    /// The WAL up to this LSN survives every failover except a forced failover. The value can decrease, so do not
+    /// cache it.
     pub safe_lsn: watch::Sender<u64>,
     /// Set during a switchover, while tenants are rejected and the streams send their remaining changes.
     pub is_draining: AtomicBool,

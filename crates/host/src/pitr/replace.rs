@@ -49,7 +49,8 @@ pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(),
     host.config_files().configure()
 }
 
-/// Links this member's log files into the new directory, because the audit collector has not finished reading them.
+/// Links PostgreSQL's log files into the new data directory. The agent collects audit records from these files, and
+/// may not have finished reading them.
 fn link_logs(host: &Host, from: &Path, to: &Path) -> io::Result<()> {
     host.installation().make_owned_folder(to, 0o700)?;
     for file in fs::read_dir(from)? {

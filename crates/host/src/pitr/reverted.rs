@@ -1,5 +1,5 @@
-//! The archive's part in handling a server that went back in time: holds archiving, finds the archive's end, and
-//! replays the archive.
+//! Uses the WAL archive to detect and repair a server whose data has reverted to an older state. This module pauses
+//! archiving, finds the archive's end, and replays the archive.
 
 use std::path::PathBuf;
 use std::{fs, io};

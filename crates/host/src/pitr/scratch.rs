@@ -42,8 +42,8 @@ const REPLAYED: &str = "SELECT (extract(epoch FROM pg_last_xact_replay_timestamp
 /// pipe, so the server also stops if the agent is killed.
 const WATCHED: &str = r#"exec 3<&0; (read -r _ <&3; kill -QUIT 0) & exec "$0" -D "$1" 3<&- </dev/null"#;
 
-/// Hot standby is off, so limits such as `max_connections` may be lower than on the original server. It also means
-/// that the server accepts no session until recovery ends.
+/// With `hot_standby = off`, PostgreSQL allows limits such as `max_connections` to be lower than on the original
+/// server. The server also accepts no session until recovery ends.
 const SETTINGS: &str = "listen_addresses = ''\n\
     hot_standby = off\n\
     archive_mode = off\n\
@@ -68,8 +68,8 @@ pub struct Slot {
     pub(super) last_commit: Option<i64>,
     /// The end of the last replayed record.
     pub(super) replayed_lsn: u64,
-    /// Set if the server holds all databases of a repository. The fields are the repository, the last replayed
-    /// segment, and the time of the server's last use.
+    /// Set if the server holds all databases of a pgBackRest repository. The fields are the repository's name, the
+    /// last replayed segment, and the time of the server's last use.
     pub complete: Option<(String, Segment, Instant)>,
 }
 

@@ -102,7 +102,8 @@ impl Pitr {
         Ok(Outcome::Done(Proof::of("no restored server is waiting")))
     }
 
-    /// Runs in a task of its own, so that a timeout of the step cannot leave the server closed or half replaced.
+    /// Runs the replacement in a separate task. Otherwise a timeout of the step could leave the server half replaced,
+    /// or in `Mode::Closed`.
     pub async fn replace_server(&self, order: &RestoreServer, progress: &Progress) -> StepResult {
         let slot = self.wait_for_slot(progress).await;
         let (pitr, order) = (self.clone(), order.clone());
@@ -173,7 +174,7 @@ fn restored_dir(host: &Host) -> PathBuf {
     host.installation().work_folder().join("restored")
 }
 
-/// How far a data directory was replayed, if this order restored it.
+/// The point that replay reached in `data_dir`. Returns `None` unless that directory was restored for `order`.
 fn reached(data_dir: &Path, order: &RestoreServer) -> Option<Reached> {
     let marker = std::fs::read_to_string(data_dir.join(MARKER)).ok()?;
     let mut lines = marker.strip_prefix(&format!("1 {} ", order.id))?.lines();
@@ -196,15 +197,16 @@ async fn check_replaceable(host: &Host) -> Result<(), Error> {
     ))
 }
 
-/// The tenants whose databases stay on the restored server: the recovered tenants, and those that the registry does
-/// not know.
+/// The tenants whose databases stay on the restored server. The recovered tenants always stay. Tenants that the
+/// registry does not know stay only if `order.keeps_unknown` is set.
 fn to_keep(order: &RestoreServer, found: &Tenants) -> Vec<String> {
     let known: BTreeSet<&String> = order.known_tenant_ids.iter().collect();
     let unknown = found.databases.iter().filter(|id| order.keeps_unknown && !known.contains(id));
     order.tenant_ids.iter().chain(unknown).cloned().collect()
 }
 
-/// Disables all tenants' logins, and drops other tenants' databases and roles. Returns the number of dropped databases.
+/// Disables the logins of all tenants. Drops the databases and roles of every tenant that is not in `tenants`. Returns
+/// the number of dropped databases.
 ///
 /// This is needed because the archive may be out of date. Since it was written, a tenant may have been deleted, moved
 /// to another group, or given a new password.

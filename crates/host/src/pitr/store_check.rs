@@ -1,4 +1,4 @@
-//! Tests a store with pgBackRest, as PostgreSQL's user.
+//! Tests a backup store by running pgBackRest as PostgreSQL's OS user.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Keeps one repository up to date. The writer creates the repository, makes PostgreSQL archive its newest commits,
-//! lists the repository's contents, and takes base backups.
+//! Keeps one pgBackRest repository up to date. The writer creates the repository, makes PostgreSQL archive its newest
+//! commits, lists the repository's contents, and takes base backups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,15 +28,15 @@ use crate::config_files::archive_command;
 use crate::handle::Host;
 use crate::store;
 
-/// How often a [`Mark`] is archived while there are commits. A lost group loses at most the commits of this interval,
-/// plus one tick and the time of an upload.
+/// How often a [`Mark`] is archived while there are commits. If the group is lost, its newest commits are missing from
+/// the archive. They span at most this interval, plus one tick and the time of an upload.
 const MARK_EVERY: Duration = Duration::from_secs(50);
 /// The interval between marks in an idle group. It is longer because each mark uses up a WAL segment, and the standbys
 /// receive the entire segment.
 const IDLE_MARK_EVERY: Duration = Duration::from_secs(600);
 const MARK_WAIT: Duration = Duration::from_secs(3);
-/// How long a change of repository waits for the last WAL to reach the old repository. WAL that is not archived by
-/// then goes to the new repository.
+/// When the group switches repositories, the writer waits this long for the last WAL to reach the old repository. WAL
+/// that is not archived by then goes to the new repository.
 const FINISH_WAIT: Duration = Duration::from_secs(60);
 /// Replaces `FINISH_WAIT` if both repositories are in the same store. It is longer, because an outage of the store may
 /// have left a backlog.
@@ -292,8 +292,8 @@ impl Writer {
             }));
         }
         let growing = runs.last().filter(|run| run.gap.is_none());
-        // An old gap cannot be repaired. So stop reporting a gap one day after the next base backup, which ends its
-        // alert.
+        // An old gap cannot be repaired. To let its alert end, stop reporting the gap one day after the first base
+        // backup that follows it.
         let is_old =
             growing.and_then(|run| run.bases.first()).is_some_and(|base| now - base.usable_from > DAY_MICROS);
         let missing = listing.continuity.missing.last().filter(|_| !is_old);
@@ -373,8 +373,8 @@ fn backup_pause() -> Backoff {
     Backoff::between(BACKUP_PAUSE_MIN, BACKUP_PAUSE_MAX)
 }
 
-/// The type of base backup that is due: full each week, differential each day. `usable` is the newest backup that can
-/// be recovered up to the present. If there is no such backup, a new backup is due at once.
+/// The type of base backup that is due: full each week, differential each day. `usable` is the newest backup from
+/// which the WAL can be replayed up to the present. If there is no such backup, a new backup is due at once.
 fn due_backup(all: &[Base], usable: Option<&Base>, keep_days: u32, now: i64) -> Option<&'static str> {
     let is_within = |base: &Base, days: u32| now - base.usable_from < i64::from(days) * DAY_MICROS;
     if usable.is_some_and(|base| is_within(base, 1)) {

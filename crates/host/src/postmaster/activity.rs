@@ -44,7 +44,7 @@ impl Activity {
 }
 
 impl Postmaster {
-    /// Returns once the instance has made no progress for this long.
+    /// Returns once the instance has made no progress for the duration `limit`.
     pub(crate) async fn wait_until_idle_for(&self, limit: Duration) {
         let mut activity = Activity::begin();
         while activity.idle_for(self) < limit {

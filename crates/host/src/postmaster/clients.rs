@@ -18,7 +18,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// The processes in `$1` that are clients other than the agent, or have not logged in yet.
+/// Selects two kinds of process from `$1`: the sessions of any client except the agent, and backends that have not
+/// logged in yet.
 const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT IN ( \
     SELECT a.pid FROM pg_stat_activity a WHERE a.backend_type <> 'client backend' OR a.usename = 'ctl_agent')";
 

@@ -150,7 +150,8 @@ impl Postmaster {
         // initdb's single-user server writes a negative number.
         let raw: i32 = text.lines().next()?.trim().parse().ok().filter(|raw| *raw > 0)?;
         let pid = Pid::from_raw(raw)?;
-        // "pid (comm) state …": the pid may have been reused, or belong to a zombie.
+        // The pid may have been reused, or may belong to a zombie. So check the process's name and state. The file's
+        // format is "pid (comm) state …".
         let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
         let (name, state) = stat.rsplit_once(')')?;
         let state = state.trim_start().chars().next()?;
@@ -313,8 +314,8 @@ impl Postmaster {
         }
     }
 
-    /// Performs an immediate shutdown, so commits that are waiting for a standby are not acknowledged to their
-    /// clients. Returns when no process is left.
+    /// Performs an immediate shutdown, and returns when no process is left. Commits that are waiting for a standby are
+    /// not acknowledged to their clients.
     pub(crate) async fn kill(&self) -> Result<(), Error> {
         self.restarts.lock().phase = Phase::Down;
         let is_starting = self.pid().is_none();

@@ -14,8 +14,8 @@ use super::Postmaster;
 
 /// An update counts as finished when the files have not changed for this long.
 const SETTLE: Duration = Duration::from_secs(4);
-/// Replaces `SETTLE` on a primary. It is longer, so that if all members are updated at once, the standbys report their
-/// new programs first.
+/// Replaces `SETTLE` on a primary. If all members are updated at once, this longer time lets the standbys report their
+/// new programs before the primary does.
 const PRIMARY_SETTLE: Duration = Duration::from_secs(8);
 
 /// A fingerprint of the installed program files.

@@ -11,11 +11,13 @@ use crate::mode::Mode;
 
 const POLL: Duration = Duration::from_millis(50);
 const HANDOFF_MAX: Duration = Duration::from_secs(120);
-/// Before a standby restarts with lower limits, such as `max_connections`, it waits this long for its primary's WAL to
-/// lower them too. The wait is bounded, because the primary may never lower its limits.
+/// A standby cannot run with lower limits, such as `max_connections`, than its primary. So before a restart that
+/// lowers a limit, the standby waits up to this long to replay the primary's change of that limit. The wait is
+/// bounded, because the primary may never lower its limits.
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Restarts PostgreSQL if its programs were replaced, or if its `wal_level` is too low for streams. Safe to repeat.
+/// Restarts PostgreSQL if its programs were replaced, or if its `wal_level` is too low for change streams. Safe to
+/// repeat.
 pub(super) async fn restart_for_update(host: &Host) -> Result<(), Error> {
     let _guard = host.supervisor().lifecycle_lock.lock().await;
     if host.postmaster().is_stopping() || host.mode() == Mode::Closed {
@@ -61,7 +63,8 @@ async fn end_postmaster(host: &Host, in_place: bool) -> Result<(), Error> {
         drain_streams(host).await;
         return host.postmaster().shut_down().await;
     }
-    // Ask the replication task to do the restart. Otherwise it would treat the shutdown as a failure of the primary.
+    // Ask the replication task to do the restart. If this function stopped PostgreSQL itself, the replication task
+    // would treat the shutdown as a failure of the primary.
     let (running, request) = (host.postmaster().identity(), &host.tuning().in_place_request);
     request.send_replace(true);
     let ended = async {

@@ -15,8 +15,9 @@ const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('confi
     FROM pg_file_settings WHERE name IS NOT NULL";
 /// The running values of the settings. A value is NULL if the agent's own session overrides it.
 ///
-/// The query trusts `pending_restart` only if the running value or the next value comes from a file. The flag alone is
-/// unreliable: PostgreSQL leaves it set when a line is added and then removed again before the restart.
+/// The query trusts `pending_restart` only if the running value came from a configuration file, or if such a file has
+/// a line for the setting. The flag alone is unreliable: PostgreSQL leaves it set when a line is added and then
+/// removed again before the restart.
 const RUNNING: &str = "SELECT lower(name), CASE WHEN source <> 'client' THEN current_setting(name) END, \
     pending_restart AND (source = 'configuration file' OR lower(name) = ANY ($2)) \
         AND (name, source) <> ('listen_addresses', 'command line') \
@@ -52,8 +53,9 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
         true => limits_to_lower(host).await?,
         false => Vec::new(),
     };
-    // A promoted standby still runs with its old primary's limits, such as `max_connections`. They are on its command
-    // line, so PostgreSQL does not show the configured lower values as pending. Add them here.
+    // A promoted standby still runs with its old primary's limits, such as `max_connections`. Those limits are on its
+    // command line, so PostgreSQL does not show the configured lower values as pending. Add those settings to
+    // `pending` here.
     let pending = rows.iter().filter(|row| row.2 || lowered.contains(&row.0.as_str()));
     let pending: BTreeSet<&String> = pending.map(|row| &row.0).collect();
     names.extend(&pending);

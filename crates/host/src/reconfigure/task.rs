@@ -67,15 +67,15 @@ async fn run(host: Host, mut inbox: mpsc::Receiver<GroupConfig>, publish: watch:
         {
             warn!(%error, "wal_level was not raised");
         }
-        // Do not retry a failed restart here. If this member is still the next to restart, the registry sends its
-        // permission again.
+        // Do not retry a failed restart here. If this member is still the next to restart, the registry sends
+        // `restart_for_update` again.
         if received.as_ref().is_some_and(|wire| wire.restart_for_update)
             && let Err(error) = restart_for_update(&host).await
         {
             warn!(%error, "PostgreSQL was not restarted after its update");
         }
-        // Publish `programs_replaced` apart from the rest of the status, so that it is reported even when PostgreSQL
-        // accepts no connection.
+        // Publish `programs_replaced` separately from the rest of the status, so that it is reported even when
+        // PostgreSQL accepts no connection.
         let programs_replaced = host.postmaster().has_new_programs(host.leads_standbys()).await;
         publish.send_modify(|status| status.programs_replaced = programs_replaced);
         if let Some(wire) = received.or(unfinished.take()) {

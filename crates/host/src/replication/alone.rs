@@ -23,7 +23,8 @@ impl Member {
         let mut has_slots = self.store.get().has_had_standbys;
         loop {
             self.note("settings", self.shed_standbys(&mut has_slots).await);
-            // This check opens no connection. Otherwise PostgreSQL would log a new connection every second.
+            // `is_running` opens no connection. A check that connected would make PostgreSQL log a new connection
+            // every second.
             if !self.host.postmaster().is_running() {
                 self.set_role(MemberRole::Stopped);
                 if let Err(error) = self.host.supervisor().ensure_running().await {

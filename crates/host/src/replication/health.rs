@@ -1,6 +1,7 @@
 //! Checks a member's PostgreSQL continuously, and reports a fault that lasts.
 //!
-//! The registry decides whether to replace an unhealthy primary. The agent does not know if a standby can take over.
+//! The registry decides whether to replace an unhealthy primary, because the agent does not know whether a standby can
+//! take over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +20,9 @@ const LOGIN_PERIOD: Duration = Duration::from_secs(5);
 /// slow should answer at least one of them.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 const PRIMARY_FAULT_MAX: Duration = Duration::from_secs(5);
-/// Shorter than the primary's limit. If all members have the same fault, the standbys report it first, so the registry
-/// does not fail over to one of them.
+/// How long a standby's fault must last before it is reported. This is shorter than `PRIMARY_FAULT_MAX`, so if all
+/// members have the same fault, the standbys report it first. The registry then does not fail over to an unhealthy
+/// standby.
 const STANDBY_FAULT_MAX: Duration = Duration::from_secs(2);
 
 const CHECK: &str = "health";

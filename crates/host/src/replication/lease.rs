@@ -75,8 +75,8 @@ impl Lease {
         guard.map_err(|error| Error::retry("GUARD", format!("the guard process cannot be started: {error}")))
     }
 
-    /// Takes over the lease of a primary that was running before this agent process started. If the previous process
-    /// left no deadline, the lease starts now and has its full length.
+    /// Takes over the lease of a primary that was running before this agent process started. If the previous agent
+    /// process left no deadline, the lease starts now and has its full length.
     pub(super) async fn inherit(&self) -> Result<(), Error> {
         let inherited = self.guard().await?.deadline();
         let mut state = self.state.lock();

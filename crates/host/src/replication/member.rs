@@ -32,9 +32,10 @@ use crate::mode::Mode;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A standby's `synchronous_standby_names`, with a name that no member can have. Commits wait for standbys only once
-/// the checkpointer has seen a non-empty value. Because this value is set in advance, commits wait as soon as the
-/// standby is promoted.
+/// The value of `synchronous_standby_names` on a standby. It lists a name that no member can have.
+///
+/// Commits wait for standbys only once the checkpointer has seen a non-empty value. Setting this placeholder in
+/// advance makes commits wait as soon as the standby is promoted.
 const NO_STANDBY: &str = "ANY 1 (\"no standby\")";
 
 pub(super) struct Member {
@@ -65,7 +66,8 @@ pub(super) struct Memory {
     pub faults: BTreeMap<&'static str, String>,
     /// `ALTER SYSTEM` has overridden a setting that durability depends on, and the override may still be in force.
     pub has_overrides: bool,
-    /// A standby's last received LSN and PostgreSQL's start count, and when this agent first saw that pair.
+    /// On a standby: the pair of the last received LSN and PostgreSQL's start count, followed by the time when this
+    /// agent first saw that pair.
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// The member's last clone failed because the primary has a damaged page.
     pub is_source_damaged: bool,
@@ -123,8 +125,8 @@ impl Member {
         }
     }
 
-    /// Whether this member can run alone. If it was fenced before its last standby was removed,
-    /// it needs an election first.
+    /// Whether this member can run as its group's only member. A primary that was fenced before its last standby was
+    /// removed must first win an election.
     fn runs_standalone(&self, topology: &Topology) -> bool {
         let saved = self.store.get();
         let was_fenced = saved.has_had_standbys && self.host.installation().has_standby_signal();
@@ -212,7 +214,8 @@ impl Member {
     pub(super) fn following_settings(&self) -> Result<MemberSettings, Error> {
         let conninfo = Upstream::of(&self.topology(), &self.host)?.conninfo(&self.name);
         Ok(MemberSettings {
-            // Use short timeouts, because a dead connection holds the slot until the primary detects it.
+            // Use short timeouts, because a dead connection holds the replication slot until the primary notices the
+            // failure.
             // `wal_sender_timeout` alone is not enough: an exiting walsender ignores it while it writes its last
             // message, and a checkpoint may be waiting for that walsender.
             primary_conninfo: format!(

@@ -53,8 +53,8 @@ use crate::mode::Mode;
 use crate::pitr::Pitr;
 use crate::tasks::Tasks;
 
-/// The timeout for ending the sessions that an earlier agent process left in PostgreSQL. If the server is frozen, the
-/// agent must still start, so that it can replace the server.
+/// The timeout for ending the sessions that an earlier agent process left in PostgreSQL. The wait is bounded, because
+/// the agent must start even if PostgreSQL is frozen. Otherwise the agent could not replace the frozen server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// After it has stopped a primary, the agent waits this long for the registry to receive the report of the stop.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -183,7 +183,8 @@ impl Replicator {
         }
         member.edit_report(|report| report.epoch = saved.topology.epoch);
 
-        // The lease thread gets its own registry connections, so that it also drives their I/O.
+        // Open separate registry connections in the lease thread's runtime, so that their I/O also runs on the lease
+        // thread.
         let own_api = {
             let _context = member.lease_thread.enter();
             Api::connect(&config.registry_nodes, credentials)?
@@ -205,8 +206,9 @@ impl Replicator {
         self.member.host.clone()
     }
 
-    /// Starts the task that notices if this primary goes back in time. The receiver has the last epoch in which an
-    /// operator resumed the server after that, or 0.
+    /// Starts the task that notices if this primary's data reverts to an older state. The server then rejects tenants
+    /// until an operator resumes it. The returned receiver holds the epoch of the last such resume, or 0 if there was
+    /// no resume.
     pub fn watch_position(&self, api: Api, pitr: Pitr) -> watch::Receiver<u64> {
         let (resumed, receiver) = watch::channel(0);
         self.member
@@ -255,7 +257,8 @@ impl Member {
     async fn take_over(&self) -> anyhow::Result<()> {
         let host = &self.host;
         let is_running = host.postmaster().exists();
-        // If the saved state was lost and rebuilt, it does not show an interrupted clone or rewind. Check the files.
+        // If the saved state was lost and rebuilt, it does not show whether a clone or rewind was interrupted. So
+        // look for signs of an interruption on disk.
         if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
             self.store.update(|saved| saved.data = Data::Incomplete).await?;
         }

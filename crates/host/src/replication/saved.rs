@@ -53,7 +53,8 @@ pub(super) enum Data {
     Incomplete,
     /// The directory was rewound. PostgreSQL has not yet replayed enough WAL to make it consistent.
     Rewound,
-    /// The member has left its primary's history, and must be cloned again. It acknowledged no WAL after this position.
+    /// The member's WAL has diverged from its primary's WAL, so the member must be cloned again. The field is an LSN.
+    /// The member acknowledged no WAL after that LSN.
     Diverged(u64),
 }
 

@@ -29,8 +29,8 @@ pub async fn expect_group(agent_dir: &Path) -> anyhow::Result<()> {
     saved.with_context(|| format!("cannot write to {}", agent_dir.display()))
 }
 
-/// Fetches the agent's role, so that its first start needs no registry. Call after the join.
-/// If the registry does not answer now, the first start asks again.
+/// Fetches and saves the agent's role, so that the agent can start for the first time even if the registry is down.
+/// Call after the join. If the registry does not answer this call, the agent asks again when it starts.
 pub async fn learn_group(agent_dir: &Path, name: &str, api: &Api) -> anyhow::Result<()> {
     let store = Store::open(agent_dir)?;
     for _ in 0..TRIES_AT_JOIN {

@@ -4,9 +4,10 @@
 //! old primary   catch up ─► reject tenants ─► drain ─► write the record ─► shut down
 //! new primary   read the record ─► create its slots ─► delete the record ─► admit tenants
 //! ```
-//! The record lists the drained slots. It is stored in a catalog, so it reaches the standbys through the WAL. It is
-//! deleted before any tenant can write again. So if a member finds the record, no tenant has committed since the
-//! drain, and a newly created slot misses no change.
+//! A stream is drained once its sink has received every change. The record (`Record`) lists the slots of the drained
+//! streams. It is stored in a PostgreSQL catalog, so it reaches the standbys through the WAL. The record is deleted
+//! before any tenant can write again. So if a member finds the record, no tenant has committed since the drain, and a
+//! newly created slot misses no change.
 //!
 //! On PostgreSQL 17 and later the new primary usually has copies of the slots already; see `slot_sync`.
 
@@ -79,7 +80,7 @@ impl Record {
     }
 }
 
-/// While this guard exists, streams keep sending changes, although tenants are rejected.
+/// While this value exists, streams keep sending changes, although tenants are rejected.
 struct Draining<'a>(&'a AtomicBool);
 
 impl Drop for Draining<'_> {
@@ -89,7 +90,7 @@ impl Drop for Draining<'_> {
 }
 
 impl Member {
-    /// Follows the registry's answers, and updates the settings when the group gains or loses change streams.
+    /// Watches the registry's answers, and updates PostgreSQL's settings when the group gains or loses change streams.
     pub(super) async fn follow_wal_level(self: Arc<Member>) {
         let mut answers = self.answers.subscribe();
         loop {
@@ -145,7 +146,8 @@ impl Member {
     }
 
     async fn close_and_drain(&self, slots: &Slots) -> Result<usize, Error> {
-        // An agent that restarts in this stage deletes the record before it admits tenants.
+        // Go back to `Stage::Promoted`. If the agent restarts in that stage, it deletes the record before it admits
+        // tenants.
         self.store.update(|saved| saved.stage = Stage::Promoted).await?;
         let draining = Draining(&self.host.streams().is_draining);
         draining.0.store(true, Ordering::SeqCst);
@@ -223,9 +225,11 @@ impl Member {
         Ok(())
     }
 
-    /// Drops the streams' slots. Call this before following another member. Otherwise a former primary's slots would
-    /// retain WAL for ever, and would wrongly appear to have missed nothing if the member were promoted again. Copies
-    /// of the current primary's slots are kept, except after a forced failover.
+    /// Drops the streams' slots. Call this before following another member. Copies of the current primary's slots are
+    /// kept, except after a forced failover.
+    ///
+    /// If a former primary kept its slots, they would retain WAL for ever. And if that member were promoted again, the
+    /// slots would wrongly appear to have missed no change.
     pub(super) async fn drop_stream_slots(&self) -> Result<(), Error> {
         if self.stream_slots_on_disk().is_empty() {
             return Ok(());
@@ -234,7 +238,7 @@ impl Member {
         let may_have_copies = self.host.installation().data_version() >= FAILOVER_SLOTS_SINCE;
         let was_forced = saved.topology.forced_epoch > saved.wal_epoch;
         match self.host.postmaster().is_ready() {
-            // A running standby refuses to drop a copy.
+            // A running standby refuses to drop a copied slot. So stop it, and remove the slots from the disk below.
             true if may_have_copies && was_forced => self.stop_standby().await?,
             true => return stream_cleanup::drop_slots(&self.host, None).await,
             // Once PostgreSQL runs, `slot_sync` drops the slots that are not copies.
@@ -244,8 +248,8 @@ impl Member {
         let folder = self.host.settings().data_dir.join("pg_replslot");
         // List the slots again, because the shutdown has removed the temporary ones.
         for slot in self.stream_slots_on_disk() {
-            // Rename atomically, as PostgreSQL does.
-            // A half-deleted slot would fail the next start, whereas a `.tmp` folder is simply deleted.
+            // Drop the slot with an atomic rename, as PostgreSQL does. PostgreSQL would fail to start with a
+            // half-deleted slot, whereas it simply deletes a `.tmp` folder.
             reeve_storage::files::rename(&folder.join(&slot), &folder.join(format!("{slot}.tmp")))?;
         }
         Ok(())

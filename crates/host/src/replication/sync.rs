@@ -1,6 +1,7 @@
-//! Sends this member's report to the registry, renews the lease with the answer, and passes the topology on.
+//! Sends this member's report to the registry. Uses the answer to renew the lease, and passes the answer's topology to
+//! the member's other tasks.
 //!
-//! It runs on the lease thread, and touches neither PostgreSQL nor the disk.
+//! This task runs on the lease thread, and touches neither PostgreSQL nor the disk.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -30,14 +31,14 @@ const CALLS_MAX: usize = 12;
 const PERIOD_PER_UNANSWERED: Duration = Duration::from_millis(100);
 const SINGLE_MEMBER_PERIOD: Duration = Duration::from_secs(1);
 const URGENT_PERIOD: Duration = Duration::from_millis(25);
-/// The interval between reports once a situation has been urgent for longer than `URGENT_MAX`.
+/// Replaces `URGENT_PERIOD` once `is_urgent` has been true for longer than `URGENT_MAX`.
 const LASTING_PERIOD: Duration = Duration::from_millis(250);
 const URGENT_MAX: Duration = Duration::from_secs(10);
 const OLD_REGISTRY_PERIOD: Duration = Duration::from_secs(5);
 /// A standby that has received nothing for this long expects an election.
 pub(super) const QUIET_MS: u64 = 2_000;
-/// After this many consecutive refusals, the member counts as removed. A single refusal is not proof, because a change
-/// of policy during a call gives the same error as a revocation.
+/// If the registry refuses this many reports in a row, the member assumes that it was removed. A single refusal is not
+/// proof: if the access policy changes during a call, the call fails with the same error as for a revoked agent.
 const REFUSALS_MAX: u32 = 3;
 /// A warning is logged after this many consecutive failures. Fewer failures are normal when the registry changes its
 /// leader.
@@ -108,7 +109,8 @@ pub(super) async fn run(member: Arc<Member>, api: Api) {
                 // Send the next report when it is due, or as soon as it has changed.
                 _ = timeout_at(due, member.report_changed.notified()), if has_room => break,
             };
-            // After a success, cancel earlier calls: a retry of one would replace this report with an older one.
+            // After a success, cancel the earlier calls. If an earlier call were retried, its older report would
+            // replace this report in the registry.
             let first = if call.result.is_ok() { 0 } else { index };
             calls.drain(first..=index);
             exchange.take(call);
@@ -227,8 +229,8 @@ impl Exchange<'_> {
 }
 
 /// Whether an answer is at least as new as the last answer that was used. If the call was sent after the last answer
-/// arrived, the revisions are not compared. A restored registry may have a lower revision, and a registry of release
-/// 0.2 sends no revision.
+/// arrived, its answer counts as newer whatever its revision is. Revisions alone would not do, because a restored
+/// registry may have a lower revision, and a registry of release 0.2 sends no revision.
 fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
     last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }

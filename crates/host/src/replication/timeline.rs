@@ -53,8 +53,9 @@ impl History {
         Ok(History(timelines))
     }
 
-    /// The history of a data directory's WAL, up to `end`. The timeline is taken from the segments' names. History
-    /// files alone would mislead, because a standby also fetches them for timelines that it cannot follow.
+    /// The history of a data directory's WAL, up to `end`. The timeline is taken from the segments' names, not from
+    /// the newest history file. That is because a standby also fetches the history files of timelines that it cannot
+    /// follow.
     pub(super) fn of_local_wal(data_dir: &Path, end: u64) -> io::Result<History> {
         let written = segments(data_dir)?.into_iter().filter(|(_, s)| s.start < end);
         let timeline = written.map(|(_, segment)| segment.timeline).max().unwrap_or(1);
@@ -110,8 +111,9 @@ pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
 /// Removes a timeline's first segment if the WAL in it stops before the timeline begins. PostgreSQL must be stopped.
 ///
 /// A timeline's first segment begins with a copy of the previous timeline's WAL, so a standby receives that WAL a
-/// second time. If the standby stops partway through, PostgreSQL prefers the incomplete copy to the original, and
-/// fails at every start. The copy is removed only if the original contains every byte of the copy.
+/// second time. If the standby stops while it receives that copy, the copy stays incomplete. PostgreSQL then reads the
+/// copy instead of the original, and fails at every start. The copy is removed only if the original contains every
+/// byte of the copy.
 pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
     let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
     for (name, segment) in &segments {

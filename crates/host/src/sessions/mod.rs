@@ -1,7 +1,7 @@
 //! Terminates sessions that are no longer allowed.
 //!
-//! Only the backends that existed when the rules changed are awaited or ended. Waiting for all connecting backends
-//! might never finish, because a tenant can keep opening slow connections.
+//! This module waits for or terminates only the backends that existed when the HBA rules changed. A wait for all
+//! connecting backends might never finish, because a tenant can keep opening slow connections.
 
 use std::time::Duration;
 

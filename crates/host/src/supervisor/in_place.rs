@@ -1,7 +1,7 @@
 //! Restarts the primary of a group with standbys. The server remains the primary, and there is no election.
 //!
-//! This is the only way to lower a limit such as `max_connections`. Every other start is as a standby, and a standby's
-//! limits must be at least as high as the limits recorded in the WAL that it replays.
+//! Such a restart is the only way to lower a limit such as `max_connections`. In all other cases, a member starts as a
+//! standby. A standby's limits must be at least as high as the limits recorded in the WAL that it replays.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

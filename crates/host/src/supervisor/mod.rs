@@ -127,8 +127,8 @@ impl Supervisor {
     }
 
     async fn accepts_connections(&self) -> bool {
-        // Try to connect during a shutdown too. The refusal makes the agent close its idle sessions, and a smart
-        // shutdown waits for those sessions.
+        // Try to connect during a shutdown too. When PostgreSQL refuses the connection, the agent closes its idle
+        // sessions. A smart shutdown would otherwise keep waiting for those sessions.
         self.postmaster.status().is_some_and(|status| status != "starting")
             && self.server.control("postgres").await.is_ok()
     }

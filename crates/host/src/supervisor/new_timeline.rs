@@ -51,7 +51,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Undoes an unfinished [`Supervisor::begin_timeline`], which would keep PostgreSQL from starting.
+    /// Removes the `recovery.signal` that an unfinished [`Supervisor::begin_timeline`] has left. That file would keep
+    /// PostgreSQL from starting.
     pub(crate) fn cancel_new_timeline(&self) -> io::Result<()> {
         match fs::remove_file(self.installation.settings.data_dir.join(SIGNAL)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

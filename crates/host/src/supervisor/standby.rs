@@ -9,8 +9,8 @@ use super::Supervisor;
 use crate::guard;
 
 const NO_LISTENER: &str = "--listen_addresses=";
-/// Stops replay before the next commit. This gives the agent ample time to pause replay again, if an operator had
-/// paused it before a restart.
+/// An option that delays the replay of the next commit by 24 days. A restart cancels a pause of replay that an
+/// operator has requested. This delay gives the agent time to pause replay again.
 const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
 
 /// Whether a standby accepts TCP connections. Its Unix socket is always there.
@@ -23,7 +23,7 @@ pub(crate) enum Listener {
 }
 
 impl Supervisor {
-    /// The listener with which the last postmaster was started, even if an earlier run of the agent started it.
+    /// The listener setting of the last postmaster, even if an earlier agent process started that postmaster.
     pub(crate) fn listener(&self) -> Listener {
         let options = std::fs::read_to_string(self.installation.settings.data_dir.join("postmaster.opts"));
         let options = options.unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Gets all of a primary's WAL to its successor, before and during a clean shutdown.
 //!
 //! When PostgreSQL shuts down, it pads the current WAL segment with up to 16 MB. It accepts no connection while it
-//! sends this padding, so clients wait, and a standby that times out cannot reconnect. To avoid that delay, the agent
-//! fills the segment beforehand, while the primary still serves clients. It writes only as fast as the standbys
-//! receive.
+//! sends this padding to the standbys. So clients must wait, and a standby that times out cannot reconnect. To avoid
+//! that delay, the agent fills the segment beforehand, while the primary still serves clients. The agent writes the
+//! filler only as fast as the standbys receive it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::postmaster::activity::Activity;
 use crate::replication::member::Member;
 
 const SEGMENT_BYTES: i64 = 16 << 20;
-/// The size of one filler record. At most two are in flight, since commits queue behind them. The last two chunks of
-/// a segment are left free for commits.
+/// The size of one filler record. At most two filler records are in flight to the standbys, because clients' commits
+/// must wait until earlier WAL has been sent. The last `2 * CHUNK_BYTES` of a segment are left free for commits.
 const CHUNK_BYTES: i64 = 256 << 10;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
@@ -201,8 +201,8 @@ impl Successors {
     }
 }
 
-/// Lists the standbys' WAL senders. The query also finds WAL senders that serve a clone. They are filtered out by the
-/// space in their name, which no member's name has.
+/// Lists the standbys' WAL senders. The query also finds WAL senders that serve a clone, and this function drops them.
+/// Their `application_name` contains a space, and a member's name never does.
 async fn senders(session: &mut PgConnection) -> Result<Vec<Sender>, Error> {
     let mut senders: Vec<Sender> = sqlx::query_as(SENDERS).bind(REPLICATOR).fetch_all(session).await?;
     senders.retain(|(name, ..)| !name.contains(' '));
@@ -218,8 +218,8 @@ mod tests {
         let senders = |names: &str| -> Vec<Sender> {
             names.split_whitespace().map(|n| (n.to_owned(), 1, 5, 5)).collect()
         };
-        // The target, the quorum, and the standbys that are connected at first, connected later, stalled,
-        // and still awaited.
+        // Each row has the target, the quorum, and four lists of standbys: connected at first, connected later,
+        // stalled, and still awaited at the end.
         for (target, quorum, first, later, stalled, expected) in [
             ("b", "c", "c", "c", "", "b"),
             ("", "b c", "b r", "b c r", "", "b"),

@@ -1,7 +1,7 @@
 //! Writes a small WAL record on the primary for each renewal of its lease, and watches the standbys flush it.
 //!
-//! The standbys' acknowledgements renew the lease, even if the registry is down. They also show which standbys are
-//! stalled, and confirm a new quorum.
+//! The standbys' acknowledgements renew the lease, even if the registry is down. The acknowledgements also show which
+//! standbys are stalled, and they confirm that a new quorum is in effect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -42,7 +42,7 @@ const SENDERS: &str = "SELECT application_name, state = 'streaming', sync_priori
 
 pub(super) struct Heartbeat {
     member: Arc<Member>,
-    /// The revision of the quorum whose settings and lease are in effect.
+    /// The revision of the last quorum that this member has applied to PostgreSQL's settings and to the lease.
     applied: watch::Receiver<Option<u64>>,
     last_beat: watch::Sender<Instant>,
     /// Oldest first.
@@ -195,8 +195,8 @@ impl Heartbeat {
         let is_in_use = senders.iter().all(|(name, _, is_sync, ..)| *is_sync == is_listed(name));
         let has_overrides = self.member.has_overrides();
         match self.barrier {
-            // The quorum's setting is not in effect, so some commits may not have waited for standbys. Confirm the
-            // quorum again with a new barrier, which comes after those commits.
+            // The agent's settings for the quorum are not in effect, so some commits may not have waited for
+            // standbys. Discard the confirmation. The next barrier will come after those commits in the WAL.
             Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
                 (self.barrier, self.confirmed) = (None, None);
             }
@@ -229,7 +229,7 @@ impl Heartbeat {
         Ok(!is_renewed || is_promoting || !is_confirmed)
     }
 
-    /// Logs a long wait, and reports an error if the quorum's setting does not take effect.
+    /// Logs a long wait, and reports an error if `synchronous_standby_names` does not take effect.
     fn note_wait(&mut self, awaited: Option<&'static str>, is_promoting: bool, now: Instant) {
         if self.waiting.map(|(what, ..)| what) != awaited {
             self.waiting = awaited.map(|what| (what, now, false));

@@ -9,7 +9,8 @@ use tracing::{info, warn};
 use crate::replication::member::Member;
 
 impl Member {
-    /// Runs the primary across in-place restarts, and returns why PostgreSQL has exited or must be killed.
+    /// Runs the primary, and restarts it in place on request. Returns the reason why PostgreSQL has exited or must be
+    /// killed.
     pub(super) async fn serve_across_restarts(self: &Arc<Member>, mut is_new: bool) -> &'static str {
         loop {
             tokio::select! {

@@ -37,8 +37,8 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a promotion, the checkpoint is postponed until tenants are admitted, for at most this long. An earlier
-/// checkpoint would delay their admission.
+/// The checkpoint after a promotion waits until tenants are admitted, because it would otherwise delay their
+/// admission. It waits at most this long.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -77,8 +77,8 @@ impl Member {
             self.report_stopped().await;
         }
         self.edit_report(|report| report.promotion_failed = true);
-        // The registry now begins an election. If this is the only member, PostgreSQL must run as a standby, or it
-        // cannot be elected.
+        // The registry now begins an election. If this is the group's only member, it can be elected only while
+        // PostgreSQL runs as a standby.
         if !self.host.postmaster().exists() {
             let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
@@ -102,7 +102,7 @@ impl Member {
         slots::maintain(&mut session, &topology.peer_names()).await?;
         let promoted = move |saved: &mut Saved| {
             (saved.stage, saved.wal_epoch) = (Stage::Promoted, topology.epoch);
-            // This member's history is the group's from now on.
+            // From now on, the other members must follow this member's WAL history.
             saved.data = Data::Intact;
         };
         self.store.update(promoted).await?;
@@ -243,8 +243,8 @@ impl Member {
         Ok(())
     }
 
-    /// Enforces the lease if this member is the primary and its quorum has standbys. A candidate admits no tenant, and
-    /// so needs no lease yet.
+    /// Enforces the lease if this member is the primary and its quorum has standbys. A member that is still being
+    /// promoted admits no tenant, and so needs no lease yet.
     async fn apply_lease(&self, topology: &Topology) -> Result<(), Error> {
         self.lease.guard().await?;
         match topology.is_primary_here() && !topology.quorum.standbys.is_empty() {
@@ -257,7 +257,7 @@ impl Member {
     async fn open(&self) {
         if self.host.mode() != Mode::Primary {
             let (mut saved, mut answers) = (self.store.watch(), self.answers.subscribe());
-            // The senders live as long as `self`.
+            // The waits cannot fail, because the `watch` senders live as long as `self`.
             let _ = saved.wait_for(|saved| saved.topology.is_primary_here()).await;
             let granted = answers.wait_for(|answer| answer.as_ref().is_some_and(|a| a.has_lease));
             let version = async { granted.await.ok().and_then(|a| Some(a.as_ref()?.admission_version)) };
@@ -341,7 +341,7 @@ impl Member {
     }
 }
 
-/// Runs concurrently with a step of a promotion, and logs the step's name if it takes long.
+/// Logs that the promotion waits for `what`, if the wait is long. Run this concurrently with the wait.
 async fn log_wait(what: &'static str) -> Infallible {
     sleep(WAIT_LOGGED_AFTER).await;
     info!("the promotion waits for {what}");

@@ -1,11 +1,14 @@
-//! Notices that this primary went back in time, closes it, and carries out the operator's choice.
+//! Notices that this primary went back in time, for example because its machine was reverted to a snapshot. The agent
+//! then closes the server to tenants, until an operator chooses how to resume it.
 //!
 //! ```text
 //! start, closed ─► compare with the registry and the archive ─► open ─► compare with the registry every second
 //!                              └─► behind: closed, archiving held ◄────────────┘
 //!                                     └─► the operator's choice ─► a new timeline ─► open
 //! ```
-//! A member of a group with standbys starts through an election, in which the registry makes the first comparison.
+//! Each comparison checks whether the server's WAL position is earlier than a position that it had already reached. In
+//! a group with standbys, a member becomes the primary only through an election, and the registry makes the first
+//! comparison during that election.
 
 mod position;
 mod saved;
@@ -37,10 +40,12 @@ use crate::pitr::{self, Pitr, reverted as archive};
 
 const PERIOD: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the start waits for the archive's listing. The comparison continues after the server has opened.
+/// How long a starting server waits for the WAL archive to be listed. After a timeout, the server opens, and the
+/// comparison continues in the background.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ARCHIVE_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How often the registry is asked to replicate the position of a server whose rows change.
+/// While rows are being written, the agent asks the registry this often to store the server's WAL position in the Raft
+/// log.
 const PERSIST_EVERY: Duration = Duration::from_secs(300);
 const RESUME_PAUSE_MIN: Duration = Duration::from_secs(5);
 const RESUME_PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -48,8 +53,8 @@ const RESUME_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The key of this check's fault and error in the member's report.
 const CHECK: &str = "WAL position";
 
-/// Starts a group's only member. If PostgreSQL was down, it starts closed and with archiving held, and the caller
-/// must then call [`Member::check_before_opening`].
+/// Starts a group's only member. If PostgreSQL was down, it starts closed to tenants and with archiving paused. The
+/// caller must then call [`Member::check_before_opening`].
 pub(super) async fn start_alone(host: &Host, file: &PositionFile) -> Result<(), Error> {
     let is_reverted = file.get().finding.is_some();
     let is_down = host.installation().has_data() && !host.postmaster().exists();
@@ -111,7 +116,8 @@ impl Member {
         self.positions.get().finding.is_some()
     }
 
-    /// Compares the position whenever this member is the primary. Publishes the epoch of each resume in `resumed`.
+    /// While this member is the primary, compares its WAL position with the registry and the archive. When an operator
+    /// has resumed the server, publishes the epoch of that resume in `resumed`.
     pub(super) async fn watch_position(self: Arc<Member>, api: Api, pitr: Pitr, resumed: watch::Sender<u64>) {
         let mut stages = self.store.watch();
         loop {
@@ -124,7 +130,8 @@ impl Member {
                     _ = demoted => {}
                 }
             }
-            // The election makes its own comparison.
+            // This member is not an open primary. The saved positions can be dropped, because the registry compares
+            // positions again in the next election.
             if self.is_reverted() {
                 pitr::stop_archiving(&self.host);
             }
@@ -135,8 +142,9 @@ impl Member {
 
     async fn watch_registry(&self, api: &Api, pitr: &Pitr, resumed: &watch::Sender<u64>) -> Infallible {
         let host = &self.host;
-        // The position to report. It is read before the pause, and replaced only after the registry has answered. If
-        // the machine resumes from a snapshot of its memory, it therefore reports a position from before the snapshot.
+        // The next position to report. The loop reads the position before it sleeps, and replaces it only after the
+        // registry has answered. So if the machine is reverted to a snapshot of its memory, the agent reports a
+        // position from before the snapshot.
         let mut next = self.positions.get().for_registry;
         let (mut rows, mut rows_read, mut persist) = (None, Instant::now(), false);
         let mut resume_pause = Backoff::between(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
@@ -181,7 +189,8 @@ impl Member {
         }
     }
 
-    /// Reports `position`, or the finding if there is one. Closes the server if the registry has seen a later position.
+    /// Reports `position` to the registry. If the server is already known to have gone back in time, reports that
+    /// finding instead. Closes the server if the registry has seen a later position.
     async fn compare_with_registry(
         &self,
         api: &Api,
@@ -223,9 +232,10 @@ impl Member {
         std::future::pending().await
     }
 
-    /// Compares the position at the start with the archive's end, if that is due. Then lets PostgreSQL archive again.
+    /// Compares the position at which PostgreSQL started with the archive's end, if this comparison is still due. Then
+    /// lets PostgreSQL archive again, unless the server went back in time.
     async fn compare_with_archive(&self) -> Result<(), Error> {
-        // Without the hold, the archive may have later segments from this very run of the server.
+        // Compare only if archiving is paused. Otherwise the server may have archived later segments since its start.
         if let Some(position) = self.positions.get().for_archive.filter(|_| archive::is_held(&self.host)) {
             let end = archive::archived_end(&self.host, position.system_identifier).await?;
             // An operator may have resumed the server during the listing.
@@ -249,7 +259,7 @@ impl Member {
         }
     }
 
-    /// Closes the server to tenants, and holds its archiving. Safe to repeat.
+    /// Closes the server to tenants, and pauses its archiving. Safe to repeat.
     async fn close_reverted(&self, finding: Finding) {
         archive::hold_archiving(&self.host);
         self.status.send_modify(|status| status.is_open = false);
@@ -261,8 +271,9 @@ impl Member {
 
     /// Carries out the operator's choice. Safe to repeat.
     ///
-    /// The server ends on a timeline that is later than any that it is known to have used. Its positions then count as
-    /// later than those of the lost history, even if the machine is reverted to another snapshot of that history.
+    /// The server switches to a timeline that is higher than every timeline it is known to have used. Its new
+    /// positions therefore count as later than every position in the lost history. That stays true if the machine is
+    /// reverted to another snapshot of the lost history.
     async fn resume(&self, choice: Choice, pitr: &Pitr) -> Result<(), Error> {
         let (host, Some(finding)) = (&self.host, self.positions.get().finding) else {
             return Ok(());

@@ -16,8 +16,9 @@ const FLUSHED: &str = "SELECT system_identifier, ('x' || left(pg_walfile_name(ls
 const ROW_CHANGES: &str =
     "SELECT coalesce(sum(tup_inserted + tup_updated + tup_deleted), 0)::int8 FROM pg_stat_database";
 
-/// Where the WAL ended when PostgreSQL started. Call this right after the start. The last checkpoint is then the one
-/// that ended the last shutdown or the crash recovery, so the result does not include the WAL of the start itself.
+/// Where the WAL ended when PostgreSQL started. This reads the position of the last checkpoint, so call it right after
+/// the start. The last checkpoint is then still the shutdown checkpoint or the end-of-recovery checkpoint. The result
+/// therefore excludes WAL that PostgreSQL has written since its start.
 pub(super) async fn at_start(host: &Host) -> Result<WalPosition, Error> {
     read(host, AT_START).await
 }
@@ -27,8 +28,8 @@ pub(super) async fn flushed(host: &Host) -> Result<WalPosition, Error> {
     read(host, FLUSHED).await
 }
 
-/// Whether a flushed position is known to be the end of a record. PostgreSQL also flushes whole pages in the middle of
-/// a record, and a recovery then ends before that record.
+/// Whether a flushed position is known to be the end of a record. A position at a page boundary may be in the middle
+/// of a record, because PostgreSQL also flushes page by page. Crash recovery would then end before that record.
 pub(super) fn ends_record(position: &WalPosition) -> bool {
     !position.lsn.0.is_multiple_of(PAGE_BYTES)
 }

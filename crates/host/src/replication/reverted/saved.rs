@@ -1,5 +1,6 @@
-//! The state of the check for a step back in time. It is kept in `wal_position.json`, in the agent's data directory.
-//! The file exists only while a comparison is due, or while the server is closed.
+//! The state of the check that detects whether the server went back in time. The state is kept in `wal_position.json`,
+//! in the agent's data directory. The file exists only while a comparison of WAL positions is due, or while the server
+//! is closed to tenants.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -16,10 +17,10 @@ const FORMAT: u32 = 1;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
-    /// The position at which PostgreSQL started, until the registry has answered. The WAL that the server has written
-    /// since could hide a step back, so a later position must not be used instead.
+    /// The position at which PostgreSQL started. It is kept until the registry has compared it. A later position must
+    /// not be used instead, because newly written WAL could hide that the server went back in time.
     pub for_registry: Option<WalPosition>,
-    /// Like `for_registry`, until the WAL archive has been read.
+    /// Like `for_registry`, but kept until it has been compared with the WAL archive.
     pub for_archive: Option<WalPosition>,
     pub finding: Option<Finding>,
 }
@@ -47,8 +48,8 @@ impl PositionFile {
         *disk::lock(&self.saved)
     }
 
-    /// Changes the state. If the file cannot be written, it is removed, and the state lasts until the agent exits. A
-    /// file with an outdated position would make a healthy server look as if it had gone back in time.
+    /// Changes the state. If the file cannot be written, it is removed, because an outdated position would make a
+    /// healthy server look as if it had gone back in time. The state is then kept only in memory.
     pub(super) fn update(&self, change: impl FnOnce(&mut Saved)) {
         let mut saved = disk::lock(&self.saved);
         let before = *saved;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use crate::replication::member::Member;
 use crate::replication::timeline::SEGMENT_BYTES;
 
-/// The most that is read of a `pg_waldump` line at once. A line can be very long, but only its beginning matters.
+/// How many bytes of a `pg_waldump` line are read at once. A line can be very long, but only its beginning matters.
 const LINE_BYTES_MAX: u64 = 4096;
 
 impl Member {
@@ -20,7 +20,7 @@ impl Member {
     pub(super) async fn count_commits(&self, timeline: u32, from: u64, end: u64) -> Option<u64> {
         let mut command = self.host.installation().command("pg_waldump");
         command.arg("--path").arg(self.host.settings().data_dir.join("pg_wal"));
-        // Read from the start of the segment, to recognize a heartbeat transaction that began before the fork.
+        // Read from the start of the segment, to recognize a heartbeat transaction that began before `from`.
         command.arg(format!("--start={}", Lsn(from - from % SEGMENT_BYTES)));
         command.args([format!("--end={}", Lsn(end)), format!("--timeline={timeline}")]);
         command.stdout(Stdio::piped()).stderr(Stdio::null());

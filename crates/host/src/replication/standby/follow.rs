@@ -27,14 +27,14 @@ const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a standby's start makes no progress for this long, the agent stops waiting to learn where the standby's WAL
 /// ends, and rewinds the standby anyway.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often the WAL of a member whose start fails is checked.
+/// While PostgreSQL fails to start, the agent checks this often whether the WAL needed for the start is lost.
 const LOST_WAL_PERIOD: Duration = Duration::from_secs(2);
 
-/// The result of an attempt to get onto the leader's timeline. Each text is the reason for a clone.
+/// The result of an attempt to get onto the leader's timeline. The string in a variant explains why a clone is needed.
 enum Joined {
     Yes,
     NeedsClone(&'static str),
-    /// The former data directory is worth keeping, because it may have commits that no other member has.
+    /// A clone is needed, but the former data directory should be kept. It may have commits that no other member has.
     CannotRewind(&'static str),
 }
 
@@ -69,7 +69,7 @@ impl Member {
         } else if is_on_timeline {
             let stranded = self.supervised(true, |observed| self.wait_until_stranded(observed));
             match stranded.await {
-                // Do not clone yet: the next step first saves the diverged WAL.
+                // Do not clone yet: the next call to `follow_step` first saves the diverged WAL.
                 LEFT_HISTORY => return Ok(()),
                 why => why,
             }

@@ -1,5 +1,5 @@
-//! Fences a standby that has left its primary's history, for example through a manual promotion. The standby is then
-//! cloned again.
+//! Fences a standby whose WAL has diverged from its primary's history, for example through a manual promotion. The
+//! standby is then cloned again.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_la
     WHERE NOT pg_is_in_recovery()";
 
 impl Member {
-    /// If this member has left the primary's history, the position after which it has acknowledged no WAL.
+    /// Returns an LSN if this member has diverged from the primary's history. The member has acknowledged no WAL after
+    /// that LSN.
     pub(in crate::replication) fn left_history_at(&self) -> Option<u64> {
         match self.store.get().data {
             Data::Diverged(lsn) => Some(lsn),

@@ -16,8 +16,8 @@ use crate::replication::member::Member;
 use crate::replication::topology::Phase;
 use crate::supervisor::standby::Listener;
 
-/// How long a rejoining member keeps its listener although it refuses tenants. A rejoin is normally faster than a
-/// restart.
+/// A member refuses tenants while it rejoins its group, but keeps its listener for this long. A rejoin is normally
+/// faster than the restart that would turn the listener off.
 const REJOIN_TIME: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,12 +40,13 @@ impl<'a> Listening<'a> {
         self.is_pause_due
     }
 
-    /// Returns the listener for the next start. If the standby will admit tenants, first writes their HBA rules.
+    /// Returns the listener setting for the next start. If the standby will admit tenants, first writes their HBA
+    /// rules.
     pub(super) async fn prepare_start(&self, follows: bool) -> Listener {
         let host = &self.member.host;
         let refuses = self.is_pause_due || self.refuses_tenants(follows);
         if follows && !refuses && host.mode() != Mode::Standby && !host.postmaster().exists() {
-            // On a full disk the HBA rules are written later.
+            // If this fails, for example on a full disk, the HBA rules are written later.
             let _ = host.set_mode(Mode::Standby).await;
         }
         match self.may_stop_listening() && refuses {
@@ -55,7 +56,8 @@ impl<'a> Listening<'a> {
         }
     }
 
-    /// Stops PostgreSQL if its listener must change, and then returns the former listener. Call after each probe.
+    /// Stops PostgreSQL if its listener setting must change, and then returns the former setting. Call this after each
+    /// probe of the standby.
     pub(super) async fn stop_if_wrong(
         &mut self,
         session: &mut PgConnection,

@@ -37,7 +37,8 @@ const FAST_POLL: Duration = Duration::from_millis(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A probe's timeout is twice the duration of the previous probe, up to this limit.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(20);
-/// The startup process looks for new WAL within this time. It is more than twice `wal_retrieve_retry_interval`.
+/// After this long, PostgreSQL's startup process should have looked for new WAL again. The value is more than twice
+/// `wal_retrieve_retry_interval`.
 const RETRY_PASSED: Duration = Duration::from_millis(250);
 /// If a standby without an upstream needs longer than this to finish its replay, a tenant's query may be blocking the
 /// replay.
@@ -63,7 +64,7 @@ type ProbeRow = (String, Option<i64>, i64, bool, Option<i32>, bool, Option<i32>,
 /// The result of one status query to the standby.
 struct Probe {
     conninfo: String,
-    /// `None` until the standby has replayed its own WAL and asked for more.
+    /// The last received LSN. `None` until the standby has replayed its local WAL and asked its upstream for more.
     received: Option<u64>,
     replayed: u64,
     has_receiver: bool,
@@ -266,14 +267,15 @@ impl<'a> Supervisor<'a> {
             && quiet > QUERY_TIMEOUT
             && host.postmaster().has_new_programs(host.leads_standbys()).await
         {
-            // New PostgreSQL binaries are installed, and the old postmaster may be unable to load their WAL receiver.
-            // Restart it, because a promotion may be waiting for this standby to stream.
+            // New PostgreSQL binaries are installed, and the old postmaster may be unable to load the new WAL
+            // receiver library. Restart PostgreSQL, because a promotion may be waiting for this standby to stream.
             host.postmaster().shut_down().await?;
         }
         let is_slow = |(since, ..): (Instant, _, _)| self.end.is_none() && since.elapsed() > REPLAY_TIMEOUT;
         if member.is_unhealthy() {
             if host.mode() != Mode::Closed {
-                // On a full disk the HBA rules are written later, and the standby must go on reporting meanwhile.
+                // Ignore a failure, such as a full disk, because the standby must go on reporting. The HBA rules are
+                // then written later.
                 let _ = host.set_mode(Mode::Closed).await;
             }
         } else if self.follows && host.mode() != Mode::Standby {
@@ -308,8 +310,8 @@ impl<'a> Supervisor<'a> {
         })
     }
 
-    /// Whether the standby runs with lower limits than its primary. It queries the running values, because the
-    /// configuration files may already have the higher ones.
+    /// Whether the standby runs with lower limits, such as `max_connections`, than its primary. This queries the
+    /// running values, because the configuration files may already have the higher values.
     async fn runs_below_limits(&mut self) -> Result<bool, Error> {
         let control = self.member.host.installation().control_file().await?;
         let Some(session) = &mut self.session else {
@@ -344,8 +346,8 @@ impl<'a> Supervisor<'a> {
         Ok(session)
     }
 
-    /// The time since WAL last arrived. It is never an overestimate, because it is measured from the response that
-    /// first showed the current position to the start of the latest probe.
+    /// The time since WAL last arrived. The measurement starts when a probe first returned the current received
+    /// position, and ends when the latest probe began. So the result is never an overestimate.
     fn quiet_time(&self, probe: &Probe, probed_at: Instant) -> Duration {
         let key = (probe.received, self.member.host.postmaster().starts());
         let received = &mut self.member.memory.lock().received;
@@ -370,9 +372,10 @@ impl<'a> Supervisor<'a> {
         }
         let is_complete = match probe.received {
             Some(received) if received <= replayed => true,
-            // More was received than replayed. Either the rest is an incomplete record, or the startup process has not
-            // seen the rest yet. If the process is asleep after its retry interval has passed, it has seen everything.
-            // A starved or frozen process does not count as asleep.
+            // The standby has received more WAL than it has replayed. Either the remaining WAL is an incomplete
+            // record, or the startup process has not read it yet. If that process is asleep after its retry interval
+            // has passed, it has read everything. A process that is frozen or waiting for a CPU does not count as
+            // asleep.
             Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),
         };

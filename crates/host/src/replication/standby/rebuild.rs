@@ -25,9 +25,10 @@ use crate::replication::topology::slot_name;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
-/// The last data directory that could not be rewound, in the work folder.
+/// The name under which the work folder keeps the last data directory that could not be rewound.
 const KEPT: &str = "before-clone";
-/// The tools' `application_name`. It is not a valid member name, so the primary does not mistake them for a standby.
+/// The `application_name` of `pg_basebackup` and `pg_rewind`. It is not a valid member name, so the primary does not
+/// mistake these tools for a standby.
 const APPLICATION: &str = "reeve rebuild";
 /// `pg_basebackup` fails with this message if it has read a damaged page.
 const CHECKSUM_ERROR: &str = "checksum error occurred";
@@ -181,8 +182,8 @@ impl Member {
         Ok(self.store.update(begin).await?)
     }
 
-    /// Moves this member's log away, and returns the content of its `ALTER SYSTEM` file.
-    /// `pg_basebackup` and `pg_rewind` would replace both with the primary's.
+    /// Moves PostgreSQL's log folder out of the data directory, and returns the content of `postgresql.auto.conf`.
+    /// Otherwise a clone or a rewind would replace both with the primary's versions.
     fn set_own_files_aside(&self) -> io::Result<Vec<u8>> {
         let data_dir = &self.host.settings().data_dir;
         if data_dir.join("log").exists() && !self.host.installation().logs_aside().exists() {
@@ -198,7 +199,7 @@ impl Member {
         Ok(Vec::new())
     }
 
-    /// Replaces the primary's files with this member's own.
+    /// Restores this member's log and configuration files, in place of the versions that were copied from the primary.
     async fn finish_rebuild(&self, data: Data, own_settings: &[u8]) -> Result<(), Error> {
         let (host, data_dir) = (&self.host, &self.host.settings().data_dir);
         host.installation().write_standby_signal()?;
@@ -238,7 +239,8 @@ impl Member {
         Target::new("--target-pgdata=", &self.host.settings().data_dir)
     }
 
-    /// Kills the tools that an earlier agent or attempt left running, and waits until they are gone.
+    /// Kills any `pg_basebackup` or `pg_rewind` that an earlier agent process or attempt left running, and waits until
+    /// it is gone.
     async fn end_rebuild_tools(&self) {
         for target in [self.clone_target(), self.rewind_target()] {
             while target.kill() > 0 {

@@ -1,8 +1,9 @@
 //! Checks that a standby replays its WAL.
 //!
 //! An operator may pause or delay replay on purpose. While the standby follows a primary, the agent leaves the pause
-//! or delay in place, and only fences the standby. Once the standby has no upstream, an election or a rejoin is
-//! waiting for the replay to finish. The agent then removes anything that blocks the replay.
+//! or delay in place, and only stops the standby from serving reads. A standby has no upstream during an election or
+//! while it rejoins its group. Both must wait for the replay to finish, so the agent then removes anything that blocks
+//! the replay.
 
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// The state that blocks replay, once it has lasted long enough to count.
+    /// Returns `state` if it has blocked replay for long enough to count as an obstacle.
     fn obstacle(&mut self, replayed: i64, state: ReplayState, now: Instant) -> Option<ReplayState> {
         if std::mem::replace(&mut self.replayed, replayed) != replayed || state == ReplayState::WaitingForWal
         {

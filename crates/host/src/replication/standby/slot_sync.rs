@@ -1,8 +1,8 @@
 //! Copies the change streams' slots to a standby, so that they survive a failover. Needs PostgreSQL 17 or later.
 //!
 //! PostgreSQL's slot sync worker does the copying. A copy is never ahead of its original, so it has missed no change.
-//! `synchronized_standby_slots` stays empty, because it would make streams wait for every listed standby. The setting
-//! is not needed: streams already send only changes that the quorum has flushed.
+//! The agent leaves `synchronized_standby_slots` empty, because streams would have to wait for every standby that the
+//! setting lists. The setting is not needed: streams already send only changes that the quorum has flushed.
 
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ impl Member {
         !is_blocked && self.store.get().topology.phase != Phase::Promoting && self.has_slots_to_sync()
     }
 
-    /// Whether there are streams or leftover copies.
-    /// Only the worker can drop a copy, so the worker must run until the last copy is gone.
+    /// Whether the group has change streams, or this standby has leftover copies of slots. Only the slot sync worker
+    /// can drop a copy, so the worker must run until the last copy is gone.
     fn has_slots_to_sync(&self) -> bool {
         (self.host.tuning().has_streams() || !self.stream_slots_on_disk().is_empty())
             && self.host.installation().data_version() >= FAILOVER_SLOTS_SINCE

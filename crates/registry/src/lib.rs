@@ -35,6 +35,6 @@ pub mod telemetry;
 
 pub use node::context::NodeContext;
 
-/// Where `gold` finds its files, relative to this crate.
+/// The folder of the golden files that the `gold` module reads, relative to this crate.
 #[cfg(test)]
 const GOLDEN_DIR: &str = "tests/golden";

@@ -96,8 +96,8 @@ fn hear(
     Ok(())
 }
 
-/// Returns the statement if a node of this cluster signed it. Refuses the statement if that node was removed before
-/// the statement's revision.
+/// Returns the statement in a record, if a node of this cluster signed the record. Fails if that node had already been
+/// removed at the statement's revision.
 fn believe(verifier: &RecordVerifier, state: &State, signed: &SignedRecord) -> Result<Statement, String> {
     if Mutant::RestoreTakesUnsigned.is_planted() {
         return read(signed).map_err(|error| error.to_string());
@@ -123,7 +123,8 @@ fn refused(file: &str, signed: &SignedRecord, why: String) -> RejectedRecord {
     }
 }
 
-/// Generates audit keys for tenants that are restored from agents' records. Agents never had the old keys.
+/// Generates new audit keys for tenants that are restored from agents' records. The old keys cannot be taken from the
+/// records, because agents never receive audit keys.
 pub fn audit_keys(
     statements: &[Statement],
     root: &dyn KeyProvider,

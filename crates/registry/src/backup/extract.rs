@@ -1,7 +1,7 @@
 //! Makes a backup from the data directory of one stopped node, when no other node is left.
 //!
-//! The directory may hold the last of the cluster's data, and opening a log or a store may repair its files in place.
-//! So this module works on a copy of the directory.
+//! This module works on a copy of the directory. The original may hold the only remaining data of the cluster, and
+//! opening it could modify that data, because damaged files are repaired in place.
 
 use std::fs;
 use std::io::{self, Write};

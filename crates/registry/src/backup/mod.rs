@@ -1,5 +1,5 @@
-//! Backups of the registry itself. A backup is one file that holds the State at one revision, and the archive up to
-//! that revision.
+//! Backups of the registry itself. A backup is one file that holds the State at one revision, and the archive of all
+//! changes up to that revision.
 //!
 //! ```text
 //! published State + archive ─► save ─► an API stream, or the backup store (scheduled, on the leader)

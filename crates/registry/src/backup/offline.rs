@@ -170,7 +170,7 @@ pub async fn run(verb: OfflineCommand) -> Result<Value, Error> {
             Ok(made)
         }
         OfflineCommand::FromStore => {
-            // The parser's error is left out, because it could quote a key.
+            // The parser's error is left out, because it could quote a secret key from the request.
             let unfit = |_| Error::Unfit("install the same version of reeve and reeve-registry".to_owned());
             from_store::run(serde_json::from_reader(std::io::stdin()).map_err(unfit)?).await
         }

@@ -76,8 +76,8 @@ pub struct MergeReport {
     pub records: u64,
     pub verdicts: Vec<MergeVerdict>,
     pub refused: Vec<RejectedRecord>,
-    /// The number of tenants in the backup that the agents' records do not cover. A tenant is counted if no record
-    /// mentions it, and no agent of its group supplied records.
+    /// The number of tenants that are in the backup but are not covered by the agents' records. A tenant is counted if
+    /// no record mentions it, and no agent of its group supplied records.
     pub unsaid: u64,
 }
 
@@ -285,7 +285,8 @@ fn certify(
     Ok(())
 }
 
-/// The hosts of the advertised addresses, for the node's certificate. Each address comes with its flag.
+/// The hosts of the advertised addresses, for the node's certificate. Each address is paired with the name of its
+/// command-line flag, for error messages.
 fn hosts(addresses: [(&'static str, &String); 2]) -> Result<Vec<String>, BackupError> {
     let mut hosts = Vec::new();
     for (flag, address) in addresses {

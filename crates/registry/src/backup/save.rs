@@ -27,8 +27,8 @@ const BLOCK_BYTES: usize = 512 << 10;
 pub(super) struct KeyFrame {
     pub(super) format: u32,
     pub(super) key: Sealed,
-    /// The key ring that contains the root key with which `key` is wrapped. Omitted if the cluster's keys have never
-    /// been changed.
+    /// The key ring that contains the root key needed to unwrap `key`. Omitted if the cluster's keys have never been
+    /// changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ring: Option<std::sync::Arc<reeve_domain::cluster::keys::Ring>>,
 }
@@ -107,7 +107,8 @@ fn put_changes<W: Write>(
     while next <= last {
         let changes = (copy.changes)(next)?;
         let Some(end) = changes.last().map(|change| change.revision) else {
-            // The remaining revisions may all have been skipped by a restore, and so have no changes.
+            // This is not an error: a restore may have skipped all remaining revisions, and a skipped revision has no
+            // change.
             break;
         };
         for change in changes.iter().filter(|change| change.revision <= last) {

@@ -1,4 +1,5 @@
-//! Takes the backups that `backup.every_ms` schedules. Only the leader takes them, so that only one runs at a time.
+//! Takes a backup at the interval set in `backup.every_ms`. Only the leader takes backups, so that only one backup
+//! runs at a time.
 //!
 //! The time of the next backup is computed from the backups in the store, so a new leader continues the same schedule.
 
@@ -206,8 +207,8 @@ pub(super) fn has_come(newest: Option<Slot>, now_ms: u64) -> Result<(), StoreErr
     }
 }
 
-/// Sets the metric for the time of the newest backup. The metric shows the start of the backup's period (its `Slot`),
-/// because the backup is certain to hold every change made before that time.
+/// Sets the metric for the time of the newest backup. The metric shows the start of the backup's period (its `Slot`).
+/// The backup is certain to hold every change made before that time.
 fn tell(node: &NodeContext, newest: Option<Slot>) {
     let newest = newest.map_or(0, |slot| slot.0);
     node.metrics.backup_last_success.set((newest / 1_000) as i64);

@@ -32,7 +32,7 @@ pub struct Bootstrap {
     pub cluster_id: String,
     pub root_ca_pem: String,
     pub issuing_chain_pem: String,
-    /// The root CA's key may follow as a second PEM block, which release 0.1 ignores.
+    /// The issuing CA's key. The root CA's key may follow it as a second PEM block. Release 0.1 ignores that block.
     #[serde(deserialize_with = "wiped")]
     issuing_key_pem: Zeroizing<String>,
     pub admin: String,

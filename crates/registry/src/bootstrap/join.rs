@@ -83,8 +83,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<JoinOutc
 
 /// Like `join`, but `accept` may reject the new id before anything from the response is saved.
 ///
-/// If `former` is given, the node authenticates with that old certificate, and gives up its old id. In that case the
-/// node has generated the token itself.
+/// `former` is the node's old certificate. If it is given, the node authenticates with it, and the cluster removes the
+/// node's old id. In that case `token_file` holds a token that the node generated itself.
 pub async fn join_if(
     config: &Config,
     token_file: &Path,
@@ -209,7 +209,7 @@ fn is_of(csr_pem: &str, key_pem: &str) -> anyhow::Result<bool> {
     Ok(request.windows(public.len()).any(|part| part == public))
 }
 
-/// Calls each seed in turn until one responds. A definite refusal ends the attempts.
+/// Calls the seeds in order, until one responds. Moves on to the next seed only after a timeout or `Unavailable`.
 async fn ask<T>(
     config: &Config,
     dial: &Connector,

@@ -46,12 +46,12 @@ struct RejoinProgress {
     was: Option<u64>,
     quarantine: String,
     former: BTreeSet<u64>,
-    /// The new id, once it is known. Only this field proves that the rejoin got an id, because the `node_id` file may
-    /// still hold the old id.
+    /// The new id, once it is known. The `node_id` file alone does not prove that the rejoin got a new id, because
+    /// that file may still hold the old id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<u64>,
-    /// The checksum of all other fields. The command may ask the operator to remove the ids in this file from the
-    /// cluster, so a damaged id could get the wrong node removed. Older releases wrote no checksum.
+    /// The checksum of all other fields. `rejoin` may tell the operator to remove the nodes whose ids this file lists.
+    /// If an id were damaged, the operator could remove the wrong node. Older releases wrote no checksum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc32c: Option<u32>,
 }
@@ -68,8 +68,8 @@ impl RejoinProgress {
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
-    /// Records the new id. Refuses an id that this node had before. That can happen if an old join request is
-    /// repeated, because the cluster then returns its original response, which contains the old id.
+    /// Records the new id. Refuses an id that this node had before. The cluster returns such an id if the node repeats
+    /// an old join request, because a repeated request gets the original response.
     fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
@@ -116,8 +116,8 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         None => Some(former_identity(config, begun.as_ref())?),
     };
     // Before moving any data, check that the other nodes have a quorum. If they do not, this folder may be needed to
-    // recover the cluster. The check is skipped if the operator gave a token, because creating the token needed a
-    // quorum.
+    // recover the cluster. The check is skipped if the operator gave a token, because only a cluster with a quorum
+    // can create a token.
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(

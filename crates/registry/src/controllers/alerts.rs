@@ -52,7 +52,8 @@ async fn round(node: &NodeContext, led: &mut Option<TermState>) {
         Ok(permit) => permit,
         Err(error) => return warn!(%error, "leadership is not confirmed; alert evaluation is postponed"),
     };
-    // Evaluate again, because after the confirmation the State includes every command that earlier leaders committed.
+    // Evaluate again. Only after leadership is confirmed is the State certain to include every command that earlier
+    // leaders committed.
     let Some(order) = news(node, &mut term.memory, &mut term.census).await else {
         return;
     };
@@ -77,7 +78,7 @@ fn log(state: &State, changed: &[AlertId]) {
     }
 }
 
-/// Evaluates the alerts, and returns the changes that the State does not have yet.
+/// Evaluates the alert rules, and returns the alert changes that are not yet recorded in the State.
 async fn news(
     node: &NodeContext,
     memory: &mut AlertHistory,

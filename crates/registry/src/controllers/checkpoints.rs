@@ -174,7 +174,8 @@ async fn expire(node: &NodeContext, newest: &Checkpoint) -> Result<u64, String> 
         if known.0 != published.state.revision {
             *known = (published.state.revision, write::held_shards(&checkpoint::held(&published.state)));
         }
-        // Only the leader is sure to know the newest legal holds, so any other node treats every shard as held.
+        // Only the leader is sure to know the newest legal holds. If this node is no longer the leader, treat every
+        // shard as held, so that nothing is removed.
         !node.consensus.is_leader() || known.1.contains(shard)
     };
     let removed = reeve_audit::expire::run(&stores, newest, &is_held).await;

@@ -24,8 +24,8 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// `waits` holds the last logged reason why the version cannot be raised. It keeps the same reason from being logged
-/// in every round.
+/// If the version cannot be raised, logs the reason. `waits` remembers the reason that was logged last, so that the
+/// same reason is not logged in every round.
 async fn round(node: &NodeContext, waits: &mut Option<Reason>) {
     let published = node.consensus.published();
     let order = match plan(&published.state, &node.consensus.versions_lately()) {

@@ -21,7 +21,8 @@ const KEPT_MS: u64 = 600_000;
 /// The minimum time between sweeps for old statistics. A sweep reads every entry, on the thread that serves calls.
 const SWEEP_MS: u64 = 60_000;
 
-/// An agent's measurements of one database. Times are relative; the leader adds the timestamp on arrival.
+/// An agent's measurements of one database. Times are given as ages. The leader converts them to timestamps when the
+/// sample arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseSample {

@@ -1,5 +1,6 @@
-//! Removes ended change streams and their secrets, on the leader only. An ended stream is kept until its sink receives
-//! a final event. This controller removes the stream if the event is not delivered in time.
+//! Removes change streams that have ended, together with their secrets. Runs on the leader only. Normally such a
+//! stream is kept until its sink has received a final event. This controller removes the stream if that event is not
+//! delivered in time.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Continues the drains and recoveries of groups, on the leader only.
+//! Advances each group drain or group recovery that is in progress. Runs on the leader only.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Caches agents' load history briefly, so that a live page does not query the agents at each refresh.
+//! Briefly caches the load history that agents report, so that a page that refreshes itself does not query the agents
+//! each time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Shared;
 
 const KEEP: Duration = Duration::from_secs(30);
-/// How long to wait for an agent's answer. Agents poll for questions every second.
+/// How long to wait for an agent's answer. Agents poll for such requests every second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// A full cache takes about 23 MB. While the cache is full, new answers are not cached.
 const ENTRIES_MAX: usize = 1_000;
@@ -25,7 +26,7 @@ const ENTRIES_MAX: usize = 1_000;
 /// The data points of a member's load history, or `None` if the member did not send them in time. All callers wait for
 /// the same answer.
 type Answer = futures::future::Shared<BoxFuture<'static, Option<Arc<[Point]>>>>;
-/// A member and a tenant. `None` means all of the member's tenants.
+/// A group member and one of its tenants. If the tenant is `None`, the entry covers all of the member's tenants.
 type Key = (Name, Option<TenantId>);
 
 /// A cloneable handle on the cache.

@@ -1,5 +1,5 @@
-//! Holds members' integrity reports and the pending requests for checks, and commits the damage that the members
-//! report.
+//! Holds the integrity reports of group members, and the pending requests for integrity checks. When a member reports
+//! data corruption, records it in the State.
 //!
 //! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
 
@@ -40,7 +40,7 @@ impl IntegrityTracker {
         read(&self.reports.lock())
     }
 
-    /// Queues a request, to be delivered with the member's next call.
+    /// Queues a request to check these databases. The member receives the request in the response to its next call.
     pub fn request(&self, member: Name, databases: impl IntoIterator<Item = String>) {
         let mut requests = self.requests.lock();
         requests.entry(member).or_default().unsent.extend(databases);

@@ -31,7 +31,7 @@ pub struct AgentHeartbeat {
 
 /// The maximum age of a follower's copy of the leader's heartbeats.
 const COPY_AGE_MAX: Duration = Duration::from_millis(900);
-/// How long a follower keeps refreshing its copy after the last call to `snapshot`.
+/// How long a follower keeps refreshing its copy after the last call to `LivenessTracker::snapshot`.
 const WANTED_FOR: Duration = Duration::from_secs(30);
 const REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// The timeout of a request to the leader.

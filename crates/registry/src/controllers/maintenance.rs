@@ -46,7 +46,8 @@ pub(super) async fn run(node: NodeContext, stop: CancellationToken) {
     }
 }
 
-/// Asks the members to run each check that is new or was lost. Returns the checks that have ended.
+/// Asks a group's members to run each integrity check that has not been requested yet, or whose request was lost.
+/// Returns the checks that have ended.
 fn follow_checks(node: &NodeContext, state: &State, requested: &mut Requested) -> Vec<EndCheck> {
     let before = std::mem::take(requested);
     let mut ended = Vec::new();

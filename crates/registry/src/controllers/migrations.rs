@@ -49,9 +49,9 @@ pub(super) async fn run(context: NodeContext, stop: CancellationToken) {
 
 enum Round {
     Idle,
-    /// An order was not carried out.
+    /// A planned command could not be committed, or had no effect.
     Failed,
-    /// Running operations must end first.
+    /// Nothing can start yet, for example because other operations are still running.
     Waiting,
     Advanced,
 }
@@ -88,8 +88,8 @@ async fn round(context: &NodeContext, with_schedule: bool) -> Round {
             round = Round::Failed;
         }
     }
-    // If the orders were no longer due when they were applied, the revision has not changed. Count such a round as
-    // failed, so that the loop pauses before it plans the same orders again.
+    // A command that is no longer due when it is applied leaves the revision unchanged. If the revision did not
+    // change, count the round as failed, so that the loop pauses before it plans the same commands again.
     match context.consensus.published().state.revision > state.revision {
         true => round,
         false => Round::Failed,

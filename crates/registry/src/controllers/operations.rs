@@ -1,5 +1,5 @@
-//! Ends attempts of steps that have timed out, and starts queued operations that are blocked only by unresponsive
-//! agents.
+//! Ends a step's attempt when that attempt times out. Also starts a queued operation if the operations ahead of it are
+//! only waiting for unresponsive agents.
 //!
 //! In all other cases, an operation advances when an agent reports progress.
 

@@ -1,4 +1,4 @@
-//! Raises `StreamDown` for change streams that run but leave out tables.
+//! Raises the `StreamDown` alert for partial change streams, which are running but omit some tables.
 
 use reeve_domain::State;
 use reeve_domain::ids::Stamp;
@@ -7,8 +7,9 @@ use reeve_domain::monitoring::alert_rules::AlertEvaluation;
 use reeve_domain::stream::cdc::report::Observations;
 use reeve_domain::stream::cdc::status;
 
-/// Adds the tenant of each such stream to its group's `StreamDown` alert. A group has only one alert of this kind. If
-/// the alert was already raised for streams that send nothing at all, its detail text is kept.
+/// For each partial stream, adds the stream's tenant to the `StreamDown` alert of the tenant's group. A group has only
+/// one alert of this kind. If the alert was already raised for streams that send nothing at all, its detail text is
+/// kept.
 pub(super) fn alerts(found: &mut AlertEvaluation, state: &State, observations: &Observations, now: Stamp) {
     for view in status::views(state, None) {
         if view.status(observations, now).is_partial() {

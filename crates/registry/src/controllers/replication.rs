@@ -1,6 +1,7 @@
 //! Commits the decisions of the failover and handover planners.
 //!
-//! The planners run after each report, and also on a timer, to notice members that have stopped reporting.
+//! The planners run after each report from a group member. They also run on a timer, to notice members that have
+//! stopped reporting.
 
 use std::time::Duration;
 
@@ -98,7 +99,8 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
     }
 }
 
-/// The finding to commit instead of `order`, if `order` would promote a former primary that went back in time.
+/// Checks whether `order` would promote a former primary that has lost WAL, for example because its machine was
+/// reverted to a snapshot. If so, returns the finding to commit instead of `order`.
 fn reverted_candidate(context: &NodeContext, order: &Advance) -> Option<reverted::Order> {
     let state = &context.consensus.published().state;
     let group = state.groups.get(&order.group).filter(|group| group.modified == order.planned_at)?;
@@ -117,8 +119,8 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
     let state = &context.consensus.published().state;
     let group = state.groups.get(name)?;
     if state.is_external(name) {
-        // Do not plan a handover right after an election. The agent that manages the server needs time to report to
-        // the new leader.
+        // Do not hand the group over to a spare agent right after a Raft election. The agent that currently manages
+        // the server needs time to report to the new leader.
         let view = context.replication.view(group);
         let view = view.filter(|view| view.seen.leader_age_ms >= LEASE_EXPIRED_MS)?;
         return Some(Advance {

@@ -29,7 +29,8 @@ pub struct ReplicationTracker {
     consensus: Consensus,
     reports: Shared<Option<TermReports>>,
     admissions: Shared<VersionCache>,
-    /// The newest WAL position of each group's primary. A position stays true in later terms.
+    /// The newest WAL position of each group's primary. Unlike the reports, these positions are kept when the Raft
+    /// term changes.
     marks: Shared<BTreeMap<Name, Mark>>,
     /// One lock for each group, held while its transitions are committed.
     planners: Shared<BTreeMap<Name, Arc<tokio::sync::Mutex<()>>>>,
@@ -44,7 +45,7 @@ struct TermReports {
 
 struct LastReport {
     arrived: Instant,
-    /// The start of the period in which the member has reported this role without a gap.
+    /// Since when the member has continuously reported its current role.
     role_since: Instant,
     report: Report,
     details: ReportDetails,
@@ -86,7 +87,8 @@ impl ReplicationTracker {
         })
     }
 
-    /// Reviews the WAL position that a group's primary reports, and remembers it.
+    /// Decides how to handle the WAL position that a group's primary reports (see `reverted::review`), and updates the
+    /// position remembered for the group.
     pub fn review_position(&self, state: &State, group: &Group, report: &reverted::Report) -> Review {
         let mut marks = self.marks.lock();
         let review = reverted::review(state, group, marks.remove(&group.name), report);
@@ -122,7 +124,7 @@ impl ReplicationTracker {
     }
 
     /// How much WAL the standbys must keep, according to the last report of `primary`. `None` unless that report is
-    /// recent and has the primary role.
+    /// recent and shows the member as a primary.
     pub fn needed_wal_mb(&self, primary: &Name) -> Option<u64> {
         self.in_this_term(|memory| {
             let last = memory.members.get(primary)?;

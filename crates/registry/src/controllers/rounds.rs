@@ -1,4 +1,5 @@
-//! The loop that the controllers share: wait for the next round, check whether this node leads, and end at shutdown.
+//! The loop that the controllers share. It waits for the next round, checks whether this node is the leader, and ends
+//! at shutdown.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ pub(super) enum NodeRole {
     Follower,
 }
 
-/// Times one controller's rounds.
+/// Schedules the rounds of one controller.
 ///
 /// Shutdown interrupts only the wait between rounds. If a controller can safely be interrupted within a round, it also
 /// wraps its loop in `run_until_cancelled`.
@@ -58,7 +59,7 @@ impl<'a> Rounds<'a> {
         Some(if self.node.consensus.is_leader() { NodeRole::Leader } else { NodeRole::Follower })
     }
 
-    /// Waits for the next round in which this node leads. Returns `false` at shutdown.
+    /// Waits for the next round in which this node is the leader. Returns `false` at shutdown.
     pub(super) async fn next_as_leader(&mut self) -> bool {
         while let Some(role) = self.next().await {
             if role == NodeRole::Leader {

@@ -52,9 +52,9 @@ async fn round(node: &NodeContext, tried: &mut HashMap<SessionId, Instant>) -> R
     {
         return Ok(());
     }
-    // Confirm leadership before using a refresh token. A new leader must first apply the previous leader's last
-    // refresh, so that it has the current token. A deposed leader would be unable to store the new token that the
-    // provider returns.
+    // Confirm leadership before using a refresh token, for two reasons. A new leader may not have applied the latest
+    // log entries yet, and would then send an outdated token. A deposed leader would be unable to store the new token
+    // that the provider returns.
     policy::for_controller(&node.consensus).await?;
     let published = node.consensus.published();
     let state = &published.state;

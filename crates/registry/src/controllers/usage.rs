@@ -1,5 +1,5 @@
-//! Holds agents' usage reports and the questions queued for agents. Also records in the State which groups are short
-//! of resources, such as disk space.
+//! Holds agents' usage reports, and the requests about database activity ("questions") that are queued for agents.
+//! Also records in the State which groups are short of resources, such as disk space.
 //!
 //! Only the data in the leader's memory is used. After a change of leader, agents report again within seconds.
 
@@ -36,7 +36,8 @@ pub struct UsageTracker {
 
 struct OpenQuestion {
     member: Name,
-    /// The question, until it is sent. It is sent only once, because a question can cancel a database session.
+    /// The question, or `None` once it has been sent. A question is never sent twice, because it may tell the agent to
+    /// cancel a database session.
     unsent: Option<ActivityQuestion>,
     answer: oneshot::Sender<MemberActivity>,
 }
@@ -56,7 +57,8 @@ impl UsageTracker {
         read(Measurements { reports: &reports, averages: &averages, now: wall() })
     }
 
-    /// Queues a question, to be delivered with the member's next call. Dropping the receiver withdraws the question.
+    /// Queues a question, which the member receives in the response to its next call. Dropping the returned receiver
+    /// withdraws the question.
     pub fn ask(&self, member: Name, mut question: ActivityQuestion) -> oneshot::Receiver<MemberActivity> {
         let (answer, receiver) = oneshot::channel();
         let id = rand::random();

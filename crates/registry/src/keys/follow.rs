@@ -1,6 +1,6 @@
 //! Switches this node to the key ring that the State names, and reports the node's progress.
 //!
-//! Each step can be repeated, and a ring is on disk before anything depends on it.
+//! Each step is safe to repeat. A ring is saved to disk before anything depends on that ring.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -137,8 +137,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Wipes the key files of former providers. Returns a description of a remaining file that holds unencrypted keys,
-    /// or an empty string if no such file remains.
+    /// Wipes the key files of former providers. If a file with unencrypted keys remains, returns a description of that
+    /// file. Otherwise returns an empty string.
     fn remove_key_files(&mut self, ring: &Ring) -> String {
         let former = ring.former_files.iter().map(|file| Path::new(&file.path));
         let mut left = String::new();

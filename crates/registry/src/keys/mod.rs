@@ -1,4 +1,5 @@
-//! A node's keys: the ring in its folder, its data key, and the loop that follows changes of the ring.
+//! Manages a node's keys: the key ring saved in the node's folder, and the node's data key. A background loop switches
+//! the node to each new key ring.
 //!
 //! ```text
 //! provider ──► keyring ──root key──► encrypts secrets in State      (every node can decrypt them)

@@ -18,8 +18,8 @@ const EVERY: Duration = Duration::from_secs(60);
 const WHILE_FAILING: Duration = Duration::from_secs(10);
 /// The delay between two nodes' checks, so that each node sees the previous node's result.
 const STAGGER: Duration = Duration::from_secs(3);
-/// While this many nodes fail the check, the other nodes skip it. Each check may log in to Vault, and Vault locks an
-/// AppRole after five refused logins.
+/// If at least this many nodes are failing the check, the other nodes skip it. This limits failed logins: each check
+/// may log in to Vault, and Vault locks an AppRole after five refused logins.
 const FAILING_MAX: usize = 3;
 /// The minimum time before a changed error text is reported. The text may differ on every check, and each report adds
 /// a record to the audit log.

@@ -44,7 +44,7 @@ pub async fn load_or_wait(config: &Config) -> anyhow::Result<KeyRing> {
         };
         warn!(error, "waiting for the key provider; if it is lost, set keys.path to the recovery key");
         let status = format!("waiting for the key provider: {error}");
-        // Without systemd there is nothing to notify.
+        // The result is ignored, because the node may be running without systemd.
         let _ =
             sd_notify::notify(&[NotifyState::Status(&status), NotifyState::ExtendTimeoutUsec(600_000_000)]);
         tokio::time::sleep(pause).await;

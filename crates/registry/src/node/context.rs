@@ -43,11 +43,11 @@ pub struct NodeContext {
     pub webhooks: crate::webhooks::WebhookTracker,
     /// The audit settings, and the audit records that have yet to be written to the audit store.
     pub audit_log: crate::audit_log::AuditLog,
-    /// What this node has seen of the registry's automatic backups.
+    /// The status of the registry's automatic backups, as this node sees it.
     pub automatic_backups: crate::backup::automatic::AutomaticBackups,
     /// Primaries' latest reports on change streams.
     pub streams: Arc<parking_lot::Mutex<reeve_domain::stream::cdc::report::Observations>>,
-    /// Counts repeated refusals until they are written as one summary.
+    /// Counts repeated refusals of calls, so that they can be recorded as one summary.
     pub refusals: crate::policy::RefusalLog,
     /// How old measurements may be before they count as stale.
     pub terms: AgeLimits,

@@ -5,12 +5,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 /// The number of descriptors reserved for the log, snapshots, the archive and peer connections. A node cannot run
-/// without these. The number includes the extra connections that a full API listener still accepts from agents and
-/// nodes.
+/// without these descriptors. The number also covers the extra connections that the API listener accepts from agents
+/// and nodes after it has reached its limit.
 const KEPT: usize = 512 + RESERVED_MAX;
 
-/// Raises the open-file limit to its maximum, and returns how many API connections fit within the limit, up to
-/// `wanted`. `for_web` descriptors are set aside for the web listener, but no more than a quarter of the limit.
+/// Raises the open-file limit to its maximum. Returns how many API connections fit within that limit, at most
+/// `wanted`. The web listener gets `for_web` descriptors, or a quarter of the limit if that is less.
 pub fn for_connections(wanted: usize, for_web: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };

@@ -190,7 +190,7 @@ impl PeerRpcHandler {
         PeerRpcHandler { archive, node: OnceLock::new() }
     }
 
-    /// Starts handling requests to the leader.
+    /// Adds the services, so that this handler can answer a `LeaderRequest`.
     pub fn open(&self, services: LeaderServices) {
         // This is called only once, so `set` cannot fail.
         let _ = self.node.set(services);

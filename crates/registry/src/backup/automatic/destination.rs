@@ -21,7 +21,8 @@ use crate::{NodeContext, policy};
 
 /// How often a node lists a store.
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
-/// The same interval while the store holds no backup, so that a follower soon sees the first one.
+/// How often a node lists a store that holds no backup yet. The interval is short, so that a follower soon sees the
+/// first backup.
 const FIRST_LIST_INTERVAL: Duration = Duration::from_secs(3);
 
 /// One store that gets backups.
@@ -39,7 +40,7 @@ struct Destination {
     paused_until: Instant,
 }
 
-/// Serves whichever store is at position `nth` of [`registry::stores`]. Never returns.
+/// Manages the backups in whichever store is currently at position `nth` of [`registry::stores`]. Never returns.
 pub(super) async fn run(node: &NodeContext, nth: usize, deadline: Duration) {
     let mut current: Option<Destination> = None;
     loop {
@@ -90,7 +91,7 @@ impl Destination {
             Ok((store, seen)) => {
                 let interval = if self.newest.is_some() { LIST_INTERVAL } else { FIRST_LIST_INTERVAL };
                 (self.failures, self.next_listing) = (0, Instant::now() + interval);
-                // A refused delete is reported, but does not delay the next backup.
+                // A failure to delete old backups is reported, but does not delay the next backup.
                 match node.consensus.is_leader() {
                     true => within(deadline, store.tidy_automatic(&seen, wall())).await.err(),
                     false => None,
@@ -99,7 +100,8 @@ impl Destination {
             Err(diagnosis) => {
                 self.failures = self.failures.saturating_add(1);
                 self.paused_until = after(registry::retry_ms(self.failures, millis_since(began)));
-                // An earlier listing could succeed, and would then hide a failure to write.
+                // Do not list the store during the pause. A successful listing would clear the reported failure, even
+                // if writes still fail.
                 self.next_listing = self.paused_until;
                 Some(diagnosis)
             }
@@ -138,8 +140,8 @@ impl Destination {
             self.paused_until = after(registry::pause_ms(0));
             return Ok((store, seen));
         }
-        // Write no audit record. The record would be a change itself, and the copy's backup would then make the
-        // store's backup out of date.
+        // Do not write an audit record for this backup, because the record would change the State. Backing up to the
+        // second store would then make the backup in the first store out of date.
         let state = node.consensus.published().state.clone();
         schedule::write(node, &store, state.clone(), slot).await?;
         info!(store = %self.store.name, revision = state.revision.0, "a backup was stored and verified");
@@ -158,7 +160,8 @@ impl Destination {
             let published = node.consensus.published();
             let state = &published.state;
             let objects = stores::open(&node, &store)?;
-            // `registry/` is the weakest sign of a mount, because this node may have created it in the mount point.
+            // Pick a file or folder whose presence shows that the store is mounted. `registry/` is the last choice,
+            // because this node may have created that folder itself, in the empty mount point.
             let is_audit_store = regional::all(state).iter().any(|used| used.url == store.url);
             let expected = stores::agents_folder(state, &store.name)
                 .or(is_audit_store.then_some(layout::MARKER))

@@ -1,4 +1,5 @@
-//! Backs the registry up into a backup store and into that store's copy, unless `[backup]` names another place.
+//! Backs up the registry automatically, unless the `[backup]` settings name another destination. The backups go to a
+//! backup store, and to a second store (the "copy") if the first store has one.
 //!
 //! Every node lists the stores and reports what it sees. Only the leader writes and deletes. The store and its copy
 //! each have their own loop, so a store that hangs does not delay the other one.
@@ -25,11 +26,11 @@ use crate::telemetry::BackupFailure;
 /// How often a node compares its State with the newest backup. The comparison sends no request to a store.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A cloneable handle to what this node has seen of the automatic backups. By default they are off.
+/// A cloneable handle to this node's view of the automatic backups. In the `Default` value, automatic backups are off.
 #[derive(Clone, Default)]
 pub struct AutomaticBackups {
     is_on: bool,
-    /// The store, and then its copy.
+    /// Index 0 describes the store, and index 1 describes its copy.
     seen: Arc<Mutex<[Seen; 2]>>,
 }
 
@@ -50,7 +51,7 @@ impl AutomaticBackups {
         if self.is_on { registry::stores(state) } else { Vec::new() }
     }
 
-    /// Whether backups are wanted, but none of the cluster's stores may hold them.
+    /// Whether automatic backups are on, but none of the cluster's stores is allowed to hold them.
     pub fn needs_store(&self, state: &State) -> bool {
         self.is_on && registry::needs_store(state)
     }
@@ -92,7 +93,8 @@ pub async fn run(node: NodeContext, deadline_ms: u64, stop: CancellationToken) {
     }
 }
 
-/// Measures how long changes have waited, and updates the metrics. This loop keeps running while a store hangs.
+/// Measures how long changes have waited for a backup, and updates the metrics. This loop keeps running while a store
+/// hangs.
 async fn measure(node: &NodeContext) {
     let (backups, metrics) = (&node.automatic_backups, &node.metrics);
     loop {

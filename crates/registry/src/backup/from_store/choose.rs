@@ -16,7 +16,8 @@ use crate::keys::KeyRing;
 /// Returns the newest backup that is intact, and a local file that holds it. Adds a note for each newer backup that is
 /// damaged.
 ///
-/// Only damage leads to an older backup. After a wrong key or a timeout, an older backup would lose changes needlessly.
+/// Falls back to an older backup only if the newer backup is damaged. Any other error, such as a wrong key or a
+/// timeout, is returned, because restoring an older backup would then lose changes needlessly.
 pub(super) async fn newest_intact(
     request: &Request,
     root: &KeyRing,

@@ -72,8 +72,8 @@ async fn archive(store: &Store, folder: &str) -> Result<Option<FoundArchive>, St
     }))
 }
 
-/// The complete backups that were taken after the registry's backup. `name` is the store's name in the registry. Adds a
-/// note for each tenant that has backups and that the registry does not know.
+/// Returns the complete tenant backups that were taken after the registry's backup. `name` is the store's name in the
+/// registry. If the store has backups of a tenant that the registry does not know, adds a note about that tenant.
 pub(super) async fn newer_backups(
     store: &Store,
     name: &Name,
@@ -113,8 +113,8 @@ pub(super) async fn newer_backups(
     Ok(newer)
 }
 
-/// The manifests of those backups in `ids` that are complete backups of the live database. Returns `None` if the
-/// tenant's key cannot be read.
+/// Reads the manifests of the backups in `ids`. Skips backups that are incomplete or unreadable, and backups made by a
+/// point-in-time recovery. Returns `None` if the tenant's key cannot be read.
 async fn manifests(
     store: &Store,
     root: &KeyRing,

@@ -37,15 +37,15 @@ pub(super) struct Request {
     url: String,
     /// How to reach a bucket.
     s3: Option<S3>,
-    /// The bucket's access key and secret key. `None`: the instance role.
+    /// The bucket's access key and secret key. If `None`, the machine's instance role is used.
     s3_keys: Option<(String, String)>,
     /// The text of the root key or of the recovery key.
     key: String,
-    /// The URL of a registry backup, or of a folder of such backups. `None`: the store's own backups.
+    /// The URL of a registry backup, or of a folder of such backups. If `None`, the store's `registry/` folder is used.
     snapshot: Option<String>,
     /// An empty folder for the downloaded backup.
     work: PathBuf,
-    /// `None`: only the forecast is made.
+    /// The node to create. If `None`, only the forecast is returned.
     node: Option<NewNode>,
 }
 
@@ -59,7 +59,8 @@ struct NewNode {
     admin: String,
 }
 
-/// Returns the forecast. If the request names a new node, also creates that node's folder. The store is only read.
+/// Returns the forecast, which describes the fleet in the registry's backup and the data that the store holds for it.
+/// If the request names a new node, also creates that node's folder. Nothing is written to the store.
 pub(super) async fn run(request: Request) -> Result<Value, Error> {
     let unfit_key = || Error::Unfit("the key is not a root key or a recovery key".to_owned());
     let root = KeyRing::load(KeyFile::parse(&request.key).ok_or_else(unfit_key)?, None, None)?;
@@ -89,7 +90,7 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
     let order = RestoreOptions {
         file,
         sum: None,
-        // `create_node` gets the key itself, and reads no key file.
+        // This path is unused: `create_node` takes the key as an argument.
         root_key: PathBuf::new(),
         out: node.out,
         api_address: node.api,

@@ -60,7 +60,7 @@ impl Cause {
         }
     }
 
-    /// Like `fix`, for automatic backups. Those use a backup store's settings instead of `[backup.s3]`.
+    /// Like `fix`, but for automatic backups, which use a backup store's settings instead of `[backup.s3]`.
     pub fn fix_for_automatic(self) -> &'static str {
         match self {
             Cause::Store(Reason::Folder) => {

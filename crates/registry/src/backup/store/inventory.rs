@@ -155,8 +155,8 @@ impl Inventory {
 
     /// The objects to delete, in order: first the expired backups, then the remains of incomplete backups.
     ///
-    /// `is_kept` gets a backup's position, newest first, and its slot. The newest backup never expires. Remains are not
-    /// deleted if their slot is later than the slot of the newest complete backup.
+    /// `is_kept` is called with a backup's position (0 is the newest) and its slot. The newest backup never expires.
+    /// An incomplete backup is left alone if its slot is later than that of the newest complete backup.
     fn surplus(&self, is_kept: impl Fn(usize, Slot) -> bool) -> Vec<String> {
         let Some(newest) = self.newest() else {
             return Vec::new();

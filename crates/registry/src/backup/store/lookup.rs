@@ -16,7 +16,7 @@ use super::{BackupStoreError, CompletionMarker, Slot, read, read_mark};
 use crate::backup::{BackupError, VerifyReport};
 use crate::keys::KeyProvider;
 
-/// The most objects listed under a URL.
+/// The maximum number of objects to list under a URL.
 const OBJECTS_MAX: usize = 100_000;
 
 /// A backup in a folder or a bucket.
@@ -106,7 +106,8 @@ pub(crate) async fn newest_first(store: &Store) -> Result<Vec<String>, BackupSto
     for object in store.objects().list_with_delimiter(store.prefix()).await?.objects {
         let name = store.name_of(&object.location).unwrap_or_default();
         if let Some((_, slot)) = mark_of_any(&name) {
-            // A slot can begin long before its backup was saved. The slot counts only if the marker is damaged.
+            // Sort by the time stored in the marker, because a slot can begin long before its backup was saved. If
+            // the marker is damaged, fall back to the slot's start.
             let saved_ms = match read_mark(store.objects(), &object.location).await {
                 Err(BackupStoreError::Store(error)) if error.reason == Reason::Damaged => None,
                 mark => mark?.map(|mark| mark.saved_ms),
@@ -130,8 +131,8 @@ struct Series {
     name: String,
 }
 
-/// The name of the newest complete backup under a URL. Fails if backups of several clusters are there, unless the
-/// newest cluster has replaced all the others.
+/// The name of the newest complete backup under a URL. If the URL holds backups of several clusters, the newest
+/// cluster must have replaced all the others (see `has_replaced`). Otherwise this function fails.
 async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     let mut clusters: Vec<Series> = Vec::new();
     let mut all = store.objects().list(store.prefix());
@@ -177,8 +178,8 @@ async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     Ok(last.name.clone())
 }
 
-/// Whether the cluster `new` is a restore of `old`, and `old` has written nothing since. A restore keeps the cluster's
-/// name, gives it a new id, and raises its revision by a wide margin.
+/// Whether the cluster `new` was restored from `old`, and all backups of `old` are older than the first backup of
+/// `new`. A restored cluster is recognized by having the same name, a new id, and a much higher revision.
 async fn has_replaced(store: &Store, new: &Series, old: &Series) -> Result<bool, BackupStoreError> {
     if new.oldest <= old.newest {
         return Ok(false);

@@ -36,8 +36,8 @@ use reeve_consensus::mutant::Mutant;
 const MARK_FORMAT: u32 = 1;
 const MARK_BYTES_MAX: u64 = 64 << 10;
 
-/// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup. An
-/// automatic backup has a period of one millisecond.
+/// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup. Automatic
+/// backups have no fixed period, so any millisecond can be their slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(pub u64);
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-/// The most chunks that the channel holds.
+/// The maximum number of chunks in the channel.
 pub(super) const QUEUE_MAX: usize = 8;
 
 /// Returns a callback that sends each chunk to the upload task.

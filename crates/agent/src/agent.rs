@@ -68,7 +68,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<()> {
     if !is_external {
         let api = Api::connect(&config.registry.nodes, &files.credentials()?)?;
         replication::learn_group(&config.data_dir, &config.name, &api).await?;
-        // A package cannot require a version of pgBackRest that depends on the installed PostgreSQL.
+        // The required pgBackRest version depends on the installed PostgreSQL version. An OS package cannot declare
+        // such a dependency, so check it here.
         let (bin_dir, data_dir) = (config.postgres.bin_dir.as_deref(), &config.postgres.data_dir);
         if let Err(error) = check_programs(bin_dir, data_dir).await {
             println!("warning: this host cannot archive WAL for restores by time: {error}");
@@ -231,8 +232,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         streams,
         integrity,
     );
-    // Spawn the HTTP server as a job, because a job may end without stopping the agent. The agent then keeps running
-    // even if the port is taken.
+    // The agent exits when a task from `spawn` ends, but not when a job from `spawn_job` ends. Run the HTTP server as
+    // a job, so that the agent keeps running even if the port is taken.
     tasks.spawn_job(async move {
         if let Err(error) = http.await {
             warn!(%error, "cannot serve probes and metrics on http.listen");

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::executor::StepExecutor;
 
 const READ_EVERY: Duration = Duration::from_millis(500);
-/// After a start, how long the collector waits for the registry to list the owners of personal logins.
+/// How long the collector waits at startup for the registry to report which person owns each personal login.
 const OWNERS_WAIT: Duration = Duration::from_secs(3);
 
 /// Starts the tasks, which run as long as the agent does. Does nothing for an external server, because the agent

@@ -9,8 +9,8 @@ use tracing::warn;
 /// Returns the folder that has the right `pg_dump`. Searches `postgres.bin_dir`, the folders of the Debian and Red Hat
 /// packages, and `PATH`.
 ///
-/// If the search fails, returns the folder in which the system's package would install `pg_dump`. Once that package is
-/// installed, the agent finds the program without a restart.
+/// If the search fails, returns the folder in which the Debian or Red Hat package would install `pg_dump`. If an
+/// operator installs that package later, the agent then finds the program without a restart.
 pub(super) async fn find(bin_dir: Option<&Path>, major: u32) -> PathBuf {
     if let Some(bin_dir) = bin_dir {
         if major_in(bin_dir).await == Some(major) {

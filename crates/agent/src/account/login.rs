@@ -1,4 +1,4 @@
-//! Checks the first logins to an external server for common setup mistakes, and names the remedy for each.
+//! Makes test logins to an external server to detect common setup mistakes. Each error explains how to fix the mistake.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use super::address;
 
 const UNSUITABLE: &str = "UNSUITABLE_SERVER";
 const MAJOR_MIN: u32 = 15;
-/// A startup option with a recognizable value, used to detect a connection pooler. A pooler refuses or drops this
-/// option, just as it would refuse or drop the startup options that the agent needs.
+/// A startup option with a recognizable value, used to detect a connection pooler. The agent depends on startup
+/// options, but a pooler refuses or drops them. If a session lacks this value, a pooler has dropped it.
 const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
 
 /// For each privilege that the account lacks, this query returns a statement that grants the privilege. `$1` is
@@ -25,7 +25,8 @@ const GRANTS: &str = "SELECT format(statement, rolname) FROM pg_catalog.pg_roles
         AS needed (statement, has) \
     WHERE rolname = session_user AND NOT rolsuper AND NOT has";
 
-/// The account's login at one endpoint. It holds the password, so it has no `Debug`.
+/// The settings for logging in to one endpoint as the agent's account. The type does not implement `Debug`, because it
+/// holds the password.
 pub(super) struct Login<'a> {
     pub host: &'a str,
     pub port: u16,

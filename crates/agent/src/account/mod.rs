@@ -78,8 +78,10 @@ fn settings(config: &Config) -> Result<&ExternalSettings, Error> {
     config.external().ok_or_else(refused)
 }
 
-/// Returns the path of a CA file that database drivers can read. If they can read the configured file, returns that
-/// file, so that a renewed file is used without a restart. Otherwise, writes a copy as plain PEM and returns the copy.
+/// Returns the path of a CA file in plain PEM, the format that database drivers can read.
+///
+/// If the configured file is already plain PEM, returns its own path, so that drivers see a renewed file without a
+/// restart. Otherwise, writes a plain PEM copy and returns the copy's path.
 fn plain_ca_file(config: &Config, settings: &ExternalSettings) -> Result<PathBuf, Error> {
     let pem = ca_pem(settings)?;
     let certificates = |bytes: &[u8]| {

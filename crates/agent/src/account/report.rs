@@ -1,4 +1,5 @@
-//! The report of `reeve-agent join` and `reeve-agent check`: what will and will not work on an external server.
+//! Builds the report that `reeve-agent join` and `reeve-agent check` print. It lists which features will and will not
+//! work on an external server.
 
 use std::collections::BTreeSet;
 

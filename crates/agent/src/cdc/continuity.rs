@@ -1,19 +1,21 @@
 //! Decides when streams may send changes, how much of the WAL would survive a failover, and whether a stream can
 //! resume.
 //!
-//! One invariant lets streams survive a change of primary: **a stream's slot exists only if it has missed no change.**
-//! `replication/streams.rs` in `reeve-host` ensures this. Before a switchover, that code closes the server to tenants,
-//! waits until each slot's `confirmed_flush_lsn` has passed the tenants' last commit, and records those slots in the
-//! WAL. The next primary recreates the slots before it admits tenants. On PostgreSQL 17 and later, standbys also keep
-//! copies of the slots for a failover. So a stream's own loop does nothing special for a switchover. It only has to
+//! One invariant lets streams survive a change of primary: **if a stream's slot exists, the slot has missed no
+//! change.** `replication/streams.rs` in `reeve-host` ensures this. Before a switchover, that code closes the server
+//! to tenants, waits until each slot's `confirmed_flush_lsn` has passed the tenants' last commit, and records those
+//! slots in the WAL. The next primary recreates the slots before it admits tenants. On PostgreSQL 17 and later,
+//! standbys also keep copies of the slots for a failover.
+//!
+//! A stream's own loop therefore needs no special handling for a switchover. The loop only has to
 //!
 //! - run inside [`Continuity::while_sending`], which keeps the loop running while a switchover waits for the slots,
 //! - call [`Continuity::wait_until_safe`] before each request to a sink (for a snapshot, pass its consistent point),
 //! - confirm each position as soon as the sink has stored it, and confirm a keepalive's position when nothing is
 //!   waiting to be sent.
 //!
-//! An external server's provider does not maintain this invariant, and the agent does not know that server's standbys.
-//! So changes from an external server are sent at once; see `timeline`.
+//! On an external server, the provider does not maintain this invariant. The agent also does not know that server's
+//! standbys, so it cannot wait for them. It sends changes at once, and `timeline` detects a failover afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -28,9 +28,11 @@ pub(super) struct Delivery<'a> {
     not_before: Instant,
     /// The payload that the sink had not stored when the session was closed.
     held: Option<Payload>,
-    /// The latest unfinished transaction that is already known to be safe from a failover.
+    /// The LSN of the latest transaction that was split across batches and is known to be safe from a failover. Later
+    /// batches of that transaction need not check it again.
     checked: Option<u64>,
-    /// The position at which a permanent error stopped the stream. The error is reported until the stream gets past it.
+    /// The position at which a permanent error stopped the stream. The error is reported until the stream gets past
+    /// this position.
     stuck_at: u64,
     position: watch::Sender<u64>,
 }
@@ -111,9 +113,10 @@ impl<'a> Delivery<'a> {
             let mut achieved = progress.lock();
             achieved.waiting_since = Some(achieved.waiting_since.map_or(since, |known| known.min(since)));
         }
-        // If the batch ends in the middle of a transaction, the LSN at which its commit record ends is not known yet,
-        // and a standby may have only part of that record. PostgreSQL decodes only flushed WAL, so the record ends at
-        // or before the current flush position. Wait until that position is safe from a failover.
+        // A transaction is safe from a failover only once a standby has its entire commit record. If the batch ends
+        // in the middle of a transaction, the end LSN of the commit record is not known yet. But PostgreSQL decodes
+        // only flushed WAL, so the record ends at or before the current flush position. Wait until that position is
+        // safe.
         let mut needed = batch.position;
         if batch.unfinished.is_some() && batch.unfinished != self.checked {
             needed = needed.max(slots::flushed_lsn(stream.server()).await?);

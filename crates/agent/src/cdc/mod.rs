@@ -1,4 +1,4 @@
-//! Change data capture: sends a tenant's rows, and then their changes, to an HTTP endpoint or NATS JetStream.
+//! Change data capture: sends a tenant's existing rows, and then every change, to an HTTP endpoint or NATS JetStream.
 //!
 //! ```text
 //! registry ◄─ SyncStreams ─► Runner ─► one task for each stream:
@@ -7,11 +7,15 @@
 //!                               ├─► envelope ─► batches ─► wait until safe ─► sink ─► position ─► slot, registry
 //! slot ─► pgoutput ─► changes ──┘
 //! ```
-//! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. Each generation of a
-//! stream has a slot. All streams of a tenant share two publications and four event triggers; see `objects`.
-//! On an external server, streams poll the catalogs instead of using event triggers (`polling`), and `timeline` detects
-//! the provider's failovers. After a schema change or an edit, `outdated` and `resend` send the affected tables again,
-//! while the other tables keep streaming.
+//! `continuity` decides what is safe to send, and whether a stream can continue where it stopped. A stream that starts
+//! over with a new snapshot begins a new generation. Each generation has its own replication slot.
+//!
+//! All streams of a tenant share two publications and four event triggers; see `objects`. On an external server,
+//! streams poll the catalogs instead of using event triggers (`polling`), and `timeline` detects the provider's
+//! failovers.
+//!
+//! After a schema change or an edit of the stream, `outdated` and `resend` send the affected tables again, while the
+//! other tables keep streaming.
 
 pub mod continuity;
 mod delivery;

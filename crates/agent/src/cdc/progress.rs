@@ -31,7 +31,8 @@ pub(super) struct Achieved {
     pub not_streamed: Option<String>,
     /// The error of the last attempt to resend tables, if that attempt failed.
     pub resend_error: Option<Error>,
-    /// The last edit whose added and removed tables have been announced to the sink.
+    /// An edit of the stream can add and remove tables. This is the number of the last edit that was announced to the
+    /// sink.
     pub announced_edit: u64,
     /// When the task started, or last delivered a batch or a position.
     pub delivered: Option<Instant>,

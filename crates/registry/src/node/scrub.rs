@@ -18,8 +18,10 @@ use crate::config::Scrub;
 /// The delay before the archive is checked after a read has found damage. Callers retry failed reads soon, and the
 /// delay lets those retries share one check.
 const DOUBT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after an archive check fails, for example on a full disk. The pause is short, because lookups cannot
-/// return "not found" until the first check has finished. Before that, a missing item may have been lost to damage.
+/// The pause after a failed archive check. A check can fail on a full disk, for example.
+///
+/// Until the first check has finished, a lookup cannot return "not found", because the missing item may have been lost
+/// to damage. The pause is short so that this period ends soon.
 const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 60_000 });
 
 /// Scrubs regularly until `stop` is cancelled.

@@ -55,9 +55,10 @@ pub(crate) async fn in_order(node: &NodeContext, parts: NodeTasks, drain: Durati
     if !parts.loops.ended(limit).await {
         warn!("stopping: a background task did not finish in time");
     }
-    // An archive that is not open yet needs no flush. The changes that it has buffered are still in the log, because
-    // the node takes no snapshot before they are flushed. The exception is a snapshot installed from the leader. In
-    // that case, the node fetches the earlier changes from a peer after its next start.
+    // An archive that is not open yet needs no flush, because its buffered changes are still in the Raft log. Only a
+    // snapshot removes entries from the log, and the node takes no snapshot until the changes are flushed. The node
+    // may have installed a snapshot from the leader, though. In that case, it fetches the missing changes from a peer
+    // after its next start.
     if node.archive.is_open() {
         let flushed = node.archive.flush_durable();
         flushed.context("the archive was not flushed")?;

@@ -1,4 +1,5 @@
-//! Opens the backup stores of State on a node, which writes audit records and the registry's own backups to them.
+//! Opens the backup stores that are configured in the State. A registry node writes audit records and the registry's
+//! own backups to these stores.
 
 use reeve_domain::tenant::erasure::erase;
 use reeve_domain::values::Name;
@@ -8,7 +9,7 @@ use reeve_storage::store::{Inline, Location, Reason, S3Settings, Store, StoreErr
 use crate::NodeContext;
 use crate::api::store_message;
 
-/// Opens a store without sending a request. A folder must exist already.
+/// Opens a store without sending a request to it. If the store is a folder, the folder must already exist.
 pub(crate) fn open(node: &NodeContext, store: &backup::Store) -> Result<Store, StoreError> {
     let location = Location::parse(&store.url).map_err(|why| StoreError::new(Reason::Settings, why))?;
     if let Location::Folder(path) = &location
@@ -46,8 +47,8 @@ pub(crate) fn agents_folder(state: &State, store: &Name) -> Option<&'static str>
     }
 }
 
-/// Fails if a folder store lacks the file or subfolder `expected`. The folder is then probably an empty mount point,
-/// where writes would land on this node's own disk.
+/// Fails if the store is a folder that lacks the file or subfolder `expected`. Such a folder is probably an empty
+/// mount point, where writes would land on this node's own disk.
 pub(crate) fn check_mounted(store: &Store, expected: &str) -> Result<(), StoreError> {
     match store.folder() {
         Some(folder) if !folder.join(expected).exists() => {

@@ -1,4 +1,4 @@
-//! Posts each raised or resolved alert to a webhook, in order, from the leader only.
+//! Posts alerts to a webhook in the order in which they were raised or resolved. Only the leader posts them.
 //!
 //! ```text
 //! confirm leadership ─► read undelivered alerts ─► POST each ─► 2xx? ─► commit the delivery
@@ -152,8 +152,8 @@ async fn round(
     Ok(next.len())
 }
 
-/// The progress of one revision's notifications. The revision is committed as delivered only when each notification
-/// has been accepted or skipped.
+/// Tracks the notifications for the alerts that changed at one revision. The revision is committed as delivered only
+/// when each notification has been accepted or skipped.
 #[derive(Debug, Default)]
 struct DeliveryProgress {
     turned: Revision,
@@ -191,8 +191,10 @@ impl DeliveryProgress {
 /// The earliest revision with undelivered alerts, and those alerts.
 ///
 /// If no delivery was ever recorded, returns the preceding revision and no alerts instead. The caller commits that
-/// revision as delivered, which turns on delivery tracking in the State. Tracking must be on before the first alert is
-/// sent. Without tracking, only open alerts count as undelivered, so the alert's resolution might never be sent.
+/// revision as delivered, which turns on delivery tracking in the State.
+///
+/// Tracking must be on before the first alert is sent. Without tracking, only open alerts count as undelivered. If an
+/// alert was sent and then resolved before tracking began, the webhook might never receive the resolution.
 fn next(state: &State) -> Option<(Revision, Vec<&Alert>)> {
     let pending = alert::undelivered(state);
     let first = pending.first()?.turned;

@@ -25,7 +25,8 @@ pub struct Caller {
     pub(super) sign_in: Option<Arc<SignIn>>,
 }
 
-/// The result of authenticating an API token or a session. It is forwarded to the leader with the caller.
+/// The result of authenticating an API token or a session. It is forwarded to the leader as part of the caller's
+/// identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {

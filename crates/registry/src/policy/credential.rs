@@ -70,7 +70,7 @@ pub fn check_temporary(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
 }
 
 /// If the caller's API token is limited to some tenants, refuses every call that could show or change anything outside
-/// that scope. Reads are refused unless they are listed here.
+/// that scope. Such a token may make only the reads that this function lists.
 fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &'static str> {
     let principal = caller.secret_hash().and_then(|_| state.principals.get(&**caller.id()));
     if principal.is_none_or(|principal| principal.scope == Scope::Fleet) {
@@ -79,8 +79,8 @@ fn check_limited_token(state: &State, caller: &Caller, rpc: Rpc) -> Result<(), &
     let action = super::action(rpc);
     let is_allowed = match action {
         Action::KnowSelf | Action::ResolveTenant | Action::ReadCredential => true,
-        // A scoped change can be allowed here, because its tenant is checked against the scope when the permit is
-        // issued.
+        // A change to a single tenant can be allowed here. That tenant is checked against the token's scope later,
+        // when the permit is issued.
         _ if super::is_change(action) => action.is_scoped(),
         _ => matches!(
             rpc,

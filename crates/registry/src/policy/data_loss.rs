@@ -1,4 +1,4 @@
-//! Finds statements that drop data in the pushed files that a migration or a rollout would run. Such a statement is
+//! Searches the files that a migration or a rollout would run for statements that drop data. Such a statement is
 //! called a loss.
 //!
 //! The registry parses the files itself, because it cannot trust the client that pushes them to flag the losses.
@@ -61,7 +61,7 @@ pub fn of_rollout(state: &State, rollout: &Rollout) -> Losses {
 }
 
 /// The losses in the files that a push changes. A file is included only if an open rollout or migration would run it.
-/// Such a file would run without another call, so the push is the last chance to check the policies.
+/// Such a file would run without any further API call, so the push is the last chance to check the policies.
 pub(super) fn of_push(state: &State, push: &Push) -> Losses {
     let on_channel = state.open_operations().filter(|operation| {
         state.tenants.get(&operation.tenant).is_some_and(|tenant| tenant.schema.channel == push.channel)
@@ -72,7 +72,8 @@ pub(super) fn of_push(state: &State, push: &Push) -> Losses {
         return Losses::new();
     };
     let due = || channel.versions.iter().take(target as usize);
-    // An added version comes after the target and so does not run, unless the push replaces existing versions.
+    // Skip versions that the push appends: they come after `target`, so they will not run. If the push replaces
+    // existing versions, check every version.
     let versions = push.versions.iter().filter(|new| push.replace || due().any(|old| old.name == new.name));
     let is_new = |file: &Migration, old: &[Migration]| old.iter().all(|old| old.file != file.file);
     let versions = versions.filter(|file| is_new(file, &channel.versions));

@@ -1,4 +1,5 @@
-//! Uses the State to turn a command's `Effect` into the actions and tenants that the policies must be checked for.
+//! Works out which actions and tenants a command involves, from the command's `Effect` and the State. The policies are
+//! then checked for those actions and tenants.
 //!
 //! A bulk command is checked for each tenant that it touches. It is also checked as the equivalent single-tenant
 //! action. For example, a drain is also checked as `tenant.move`.
@@ -37,7 +38,7 @@ pub(super) struct Effects {
     pub changes: Vec<(Resource, Resource)>,
     /// Each copied tenant, and the copy that gets its data.
     pub copies: Vec<(Resource, Resource)>,
-    /// The files that the command runs and that drop data.
+    /// The migration files that would drop data when the command runs them.
     pub losses: Losses,
     /// The channel whose files the command runs.
     pub channel: Option<Name>,
@@ -277,7 +278,8 @@ impl Effects {
     }
 
     fn add_store(&mut self, state: &State, order: &backup::store::Add) {
-        // Replacing a region's store can also shorten its recovery window, because the new store may not work.
+        // Replacing a region's store also counts as shortening the point-in-time recovery window, because the new
+        // store may not work.
         let takes_over = order.copy_of.is_none() && !state.backup_stores.contains_key(&order.name);
         let replaced = backup::store::current(state, &order.region).filter(|_| takes_over);
         if let Some(store) = backup::store::shortened_by(state, order).or(replaced) {
@@ -334,8 +336,8 @@ impl Effects {
         self.losses = losses;
     }
 
-    /// Counts a file's losses only for tenants that have not run the file. Pinned tenants are included, because a pin
-    /// can be lifted.
+    /// Adds the action `DROP_DATA` for each tenant that would run a file that drops data on its way to `target`.
+    /// Tenants that are pinned to a version are included, because the pin can be removed.
     fn migrate_forward(&mut self, state: &State, target: u32) {
         let mut known = BTreeMap::new();
         for tenant in self.tenants.iter().filter_map(|id| state.tenants.get(id)) {

@@ -25,8 +25,8 @@ use super::{Caller, Denied, Permit, action, policy_action, rules, visibility};
 const RESOURCES_MAX: usize = 200;
 /// The maximum number of files listed in the summary of an approval request.
 const LOSSES_MAX: usize = 10;
-/// The policy name shown when the approval is required by the caller's role and not by a policy. Such a role may only
-/// request access. No stored policy can have this name.
+/// Some roles may read a tenant's data only on request. Such a request needs an admin's approval even if no policy
+/// requires it, and this text is then shown as the policy's name. No stored policy can have this name.
 pub const ACCESS_REQUEST: &str = "(access request)";
 
 /// Describes the call that a proposal comes from. The leader needs this to evaluate the policies again.
@@ -56,11 +56,12 @@ pub struct Need {
     files: Option<Hash>,
     /// A description of each label change, such as `remove the label env=prod`.
     label_changes: BTreeSet<String>,
-    /// Whether a policy rule would no longer apply to the tenant after the change. The approval is then for exactly
-    /// these label changes.
+    /// Whether a policy rule would no longer apply to the tenant after the change. If so, the approval is valid only
+    /// for the exact changes in `label_changes`.
     lifts_rule: bool,
-    /// The time at which the requester got its name. It is set if another identity may have had the same name before.
-    /// The time is part of the approval's hash, so the requester cannot use the earlier identity's approvals.
+    /// When the requester's API token was created, or when the requester was enrolled again. In both cases, another
+    /// identity may have had the same name before. This time is part of the approval's hash, so the requester cannot
+    /// use the earlier identity's approvals.
     requester_since: Option<Stamp>,
 }
 
@@ -102,8 +103,8 @@ impl Need {
             let id = identity::profile::short_id(&order.principal);
             words += &format!(" ({id} becomes {})", order.profile);
         }
-        // Name the sink here. The approver sees the request's fields truncated, and long masking rules could push the
-        // sink out of view.
+        // Name the CDC stream's sink in the summary. The request's fields contain the sink too, but they are
+        // truncated for the approver, and long masking rules could push the sink out of view.
         if let Command::Cdc(cdc::Order::Create(spec)) = command {
             words += &format!(" ({})", spec.summary());
         }

@@ -1,7 +1,8 @@
 //! Authorizes every proposal again on the leader, with the same policy and the leader's own State.
 //!
 //! The leader accepts the caller's identity from the forwarding node, because that node verified the certificate. But
-//! the leader derives the action from the command itself, so that a proposal cannot claim to be a harmless action.
+//! the leader derives the action from the command itself, so that a proposal cannot pass off its command as a harmless
+//! action.
 
 use std::net::SocketAddr;
 
@@ -33,8 +34,8 @@ struct ForwardedCaller {
     /// Omitted for a caller with an enrolled certificate, because older nodes reject unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sign_in: Option<std::sync::Arc<super::SignIn>>,
-    /// Omitted unless policies apply. Older nodes would reject this field as unknown, but they never receive it,
-    /// because policies apply only after every node has been upgraded to support it.
+    /// Present only if policies apply to the caller. Older nodes would reject this field as unknown. They never
+    /// receive it, because policies take effect only after every node has been upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     call: Option<CheckedCall>,
 }

@@ -196,8 +196,8 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        // Some roles lack the permission for `self.action`, but may request it from an admin. They may do so for any
-        // tenant that they can read, so check the permission to read instead.
+        // Some roles lack the permission for `self.action`, but may request it from an admin. A caller with such a
+        // role may make the request for any tenant that it can read. For that caller, check `ReadTenant` instead.
         let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         role::decide(*role, scope, action, tenant) == Decision::Permit
     }

@@ -126,8 +126,8 @@ async fn say(
 pub fn dry_run(permit: Permit, intent: impl Into<Intent>, state: &State) -> (State, Applied) {
     let mut copy = state.clone();
     let mut entry = entry(permit, intent.into());
-    // Use the current time. The State's clock advances only with writes, so by that clock a time in the recent past
-    // could seem to be in the future.
+    // Use the current time instead of the State's clock, which advances only with writes and can lag. With a lagging
+    // clock, a recent time in the command could seem to be in the future.
     entry.stamp = crate::controllers::now(state);
     let applied = apply(&mut copy, &entry);
     (copy, applied)

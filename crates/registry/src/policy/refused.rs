@@ -1,6 +1,7 @@
 //! Writes refused calls and failed sign-ins to the audit log, and summarizes them when there are many.
 //!
-//! The first refusal of a kind is written at once. Its repeats within a minute are counted and written as one record.
+//! The first refusal of each kind is written at once, and starts a window of one minute. Further refusals of that kind
+//! within the window are counted and written as one record.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -52,7 +53,8 @@ impl Kind {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. The first refusal of a kind starts a new window, and only then is the kind returned.
+    /// Counts a refusal. If it is the first of its kind, starts a window and returns the kind. Returns `None` for a
+    /// repeat.
     fn count(&self, mut kind: Kind) -> Option<Kind> {
         let mut open = self.0.lock();
         if !open.contains_key(&kind) {
@@ -103,7 +105,8 @@ pub fn audit_refusal(node: &NodeContext, caller: &str, address: SocketAddr, acti
 /// Commits the audit record. If that fails, logs the refusal on this node instead.
 async fn write(node: &NodeContext, kind: &Kind, address: SocketAddr, why: String) {
     let published = node.consensus.published();
-    // Propose as this node, but with the refused caller's address, which the record stores encrypted.
+    // Propose as this node, but with the refused caller's address. The audit record stores that address in encrypted
+    // form.
     let own = Caller::new(Some(node.signer.spiffe()), None, address);
     let permit = decide(&published.state, &own, Action::KnowSelf, None).ok();
     let permit = permit.filter(|_| published.state.cluster.version >= version::RELEASE_0_2);

@@ -1,4 +1,4 @@
-//! Decides which tenants policies hide from a caller. A hidden tenant is treated as if it did not exist.
+//! Decides which tenants are hidden from a caller by policies. A hidden tenant is treated as if it did not exist.
 
 use std::sync::{Arc, OnceLock};
 
@@ -62,7 +62,8 @@ pub fn seeing(role: Role) -> &'static str {
     }
 }
 
-/// The policy that refuses a read. Needing approval counts as a refusal, because reads cannot be approved.
+/// The policy that refuses a read, if any. A policy that requires approval also refuses the read, because reads cannot
+/// be approved.
 pub(super) fn refusing(scope: &Scope, action: &str, resource: &Resource) -> Option<Arc<str>> {
     policy_of(scope.decide(action, resource))
 }

@@ -51,7 +51,7 @@ struct Request {
     id: TokenId,
     secret_hash: [u8; 32],
     name: Name,
-    /// The node ignores the request after this time, when the command has stopped waiting.
+    /// The time at which the command stops waiting. The node ignores the request after this time.
     expires: Stamp,
 }
 
@@ -206,9 +206,9 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         former: None,
         external: false,
     };
-    // A new leader gives its first entries the last timestamp in the log, not the current time. After a long outage,
-    // a token with that timestamp has already expired when it is created. So repeat the proposal until the token is
-    // valid.
+    // A new leader gives its first entries the last timestamp in the log, not the current time. The token's lifetime
+    // counts from its entry's timestamp, so after a long outage a new token can already be expired. Repeat the
+    // proposal until the token is valid.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
         let published = node.consensus.published();

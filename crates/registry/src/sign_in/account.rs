@@ -63,8 +63,8 @@ impl Account {
 
     /// Builds the account from user info. This is used when a session is rechecked and the provider sends no ID token.
     ///
-    /// Some providers list groups only in ID tokens. With such a provider, user info without groups does not prove
-    /// that the person has no groups. If the role cannot be determined for that reason, this returns an error.
+    /// Some providers list groups only in ID tokens, so the person may have groups even if the user info lists none.
+    /// This function returns an error if the role cannot be determined for that reason.
     pub(super) fn of_user_info(
         sso: &Sso,
         claims: &Value,
@@ -140,7 +140,7 @@ fn merge(claims: &mut Value, more: &Value, sso: &Sso) {
     }
 }
 
-/// Fetches the user info. Many providers keep their ID tokens small, and list the other claims only there.
+/// Fetches the user info. Many providers keep their ID tokens small, and send some claims only in the user info.
 pub(super) async fn user_info(issuer: &Issuer, access_token: &str) -> Result<Value, Error> {
     let url = issuer.endpoint("userinfo_endpoint")?;
     let claims = send(&url, issuer.client.get(url.clone()).bearer_auth(access_token)).await?;

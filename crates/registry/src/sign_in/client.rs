@@ -34,8 +34,8 @@ impl<'a> Client<'a> {
         digest::of(&(&self.sso.issuer, self.id))
     }
 
-    /// Posts a form. The client authenticates either in the form or in the header, because Okta refuses a request that
-    /// does both.
+    /// Posts a form. The client's credentials go either in the form or in the `Authorization` header. Okta refuses a
+    /// request that has them in both places.
     pub async fn post(&self, issuer: &Issuer, endpoint: &str, form: &[(&str, &str)]) -> Result<Value, Error> {
         let url = issuer.endpoint(endpoint)?;
         let secret = self.secret().await?;

@@ -39,7 +39,7 @@ pub enum Error {
     /// The provider rejected Reeve's own request. The text is the provider's, and may be shown to the person.
     #[error("{0}")]
     Rejected(String),
-    /// The provider did not confirm the person, or its confirmation is not acceptable.
+    /// The provider did not confirm the person's identity, or Reeve cannot accept the provider's confirmation.
     #[error("{0}")]
     Refused(String),
 }

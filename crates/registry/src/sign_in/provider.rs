@@ -94,8 +94,8 @@ impl<'a> Provider<'a> {
         Ok(Provider { sso, issuer })
     }
 
-    /// Starts a device flow. `verifier` is a random string for PKCE. It becomes part of the secret that the client
-    /// sends with each poll, so any node can finish the flow.
+    /// Starts a device flow. `verifier` is a random string for PKCE. It becomes part of the secret that the CLI sends
+    /// with each poll. The node therefore stores nothing, and any node can finish the flow.
     pub async fn start_device(&self, verifier: Option<&str>) -> Result<DeviceCode, Error> {
         let uses_pkce =
             self.sso.device_pkce && self.issuer.supports("code_challenge_methods_supported", "S256");
@@ -172,8 +172,8 @@ impl<'a> Provider<'a> {
         self.confirm(&client, &answer, Some(nonce.as_str())).await
     }
 
-    /// Asks the provider to confirm again the person who owns a session. `Error::Refused` means that the session must
-    /// end.
+    /// Asks the provider whether the owner of a session may stay signed in. `Error::Refused` means that the session
+    /// must end.
     pub async fn refresh(
         &self,
         kind: Kind,

@@ -66,9 +66,8 @@ pub(super) async fn run(node: NodeContext) {
     }
 }
 
-/// Verifies all chains up to `heads`. It reads the archive in revision order, not shard by shard. A shard's records
-/// are spread over many encrypted blocks, so reading shard by shard would decrypt a block again for each of its
-/// records.
+/// Verifies all chains up to `heads`. It reads the archive in revision order, not shard by shard. Each encrypted block
+/// holds records of many shards, so reading shard by shard would decrypt the same block many times.
 ///
 /// `furthest` is the highest revision that any check has reached. It never decreases.
 async fn check(

@@ -1,5 +1,5 @@
-//! Metrics for the results of the scheduled verification of the audit stores. The results are in State, so every node
-//! exports these metrics.
+//! The audit stores are verified on a schedule, and these metrics report the results. The results are in the
+//! replicated State, so every node exports the metrics.
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

@@ -1,4 +1,4 @@
-//! Computes quantiles of how long the most recent Raft log flushes took. The Prometheus histogram cannot provide these
+//! Computes latency quantiles over the most recent flushes of the Raft log. The Prometheus histogram cannot give these
 //! quantiles, because it covers all flushes since the node started.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};

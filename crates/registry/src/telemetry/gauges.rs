@@ -101,8 +101,8 @@ struct LastSample {
 impl LastSample {
     fn group(&mut self, ctx: &NodeContext, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&ctx.metrics, ctx.node_id.0);
-        // `status.leader` keeps naming a lost leader until this node learns of a new leader. So `raft_has_leader`
-        // also requires recent contact with a quorum.
+        // After a leader fails, `status.leader` still names it until this node learns of a new leader. So
+        // `raft_has_leader` also requires recent contact with a quorum.
         let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
         metrics.raft_has_leader.set(i64::from(status.leader.is_some() && has_recent_contact));
@@ -190,7 +190,8 @@ fn offsets(clocks: BTreeMap<u64, i64>) -> Rows<1> {
     clocks.into_iter().map(row).collect()
 }
 
-/// Updates the tenant counts. It sometimes reads every tenant, so it must not run on a thread that serves calls.
+/// Updates the tenant counts. This function sometimes reads every tenant, which is slow, so it must not run on a
+/// thread that serves API calls.
 fn count_tenants(metrics: &Metrics, state: &State, mut census: TenantCounts) -> TenantCounts {
     census.take(state);
     let mut rows = by_region(state, &TENANT_STATES);

@@ -40,7 +40,7 @@ const AUTH_REASONS: [&str; 6] = [
     "TOKEN_USED",
 ];
 
-/// A method and how its call ended.
+/// The labels of a finished gRPC call: its method and its status code.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RpcCall {
     /// The full name of the gRPC method, such as `reeve.v1.TenantService/CreateTenant`.
@@ -123,8 +123,8 @@ pub struct Metrics {
     alert_deliveries: Family<SingleLabel, Counter>,
     pub backup_every_seconds: Gauge,
     pub backup_last_success: Gauge,
-    /// Whether the backup store has been listed yet. Until then, 0 in `backup_last_success` means unknown. Not
-    /// exported.
+    /// Whether this node has listed the backups in the backup store yet. Until it has, a 0 in `backup_last_success`
+    /// means "unknown". This flag is not exported.
     pub backup_store_listed: AtomicBool,
     pub backup_waiting_seconds: Gauge,
     pub backup_failures: Counter,
@@ -406,8 +406,8 @@ impl Metrics {
         self.calls.get_or_create(&call).observe(took.as_secs_f64());
     }
 
-    /// Counts a proposal. Records its duration only if it was committed. The duration of a proposal that timed out
-    /// would only show the length of the timeout.
+    /// Counts a proposal. The duration is recorded only for a committed proposal. For a proposal that timed out, the
+    /// duration would just equal the timeout.
     pub fn proposed(&self, answer: &Result<Committed, Unavailable>, took: Duration) {
         let result = match answer {
             Ok(committed) if committed.outcome.is_ok() => "applied",

@@ -12,12 +12,12 @@ use reeve_consensus::threads;
 
 /// The minimum interval between hashes. Hashing reads every tenant, so it is not done for each change.
 const EVERY: Duration = Duration::from_secs(15);
-/// How often a starting node checks whether it has reached a quorum.
+/// How often a starting node checks whether it is in contact with a quorum.
 const QUORUM_EVERY: Duration = Duration::from_millis(250);
 /// Hashing uses at most 1/`PART` of one core's time.
 const PART: u32 = 100;
 
-/// Hashes the state when it has changed since the last time.
+/// Periodically hashes the State, if it has changed since the previous hash.
 pub(super) async fn run(node: NodeContext) {
     // Wait for a quorum first, so that hashing does not slow the node's startup.
     while node.consensus.staleness().is_none() {

@@ -1,6 +1,7 @@
 //! Keeps the tenants sorted by slug, display name and age, and finds the tenants that match given search words.
 //!
-//! The index is not replicated. A node builds it for the first sorted listing, and then applies only the changes.
+//! The index is not replicated. A node builds it when a sorted listing is first requested, and updates it
+//! incrementally after that.
 
 pub(crate) mod rankings;
 mod trigrams;
@@ -69,7 +70,7 @@ struct Index {
     trigrams: Trigrams<TenantId, IndexedTenant>,
 }
 
-/// The tenants of one State in each of `KEPT_ORDERS`, by sort key. Cheap to clone.
+/// One map for each order in `KEPT_ORDERS`. Each map holds all tenants, keyed by their sort key. Cheap to clone.
 #[derive(Clone, Default)]
 struct SortedTenants([OrdMap<String, IndexedTenant>; 3]);
 
@@ -124,7 +125,8 @@ impl Found<'_> {
 
 impl SortOrder {
     /// The tenant's sort key in this order. Each key ends with the tenant's id, so that two tenants never have the
-    /// same key. Even a slug is not enough, because it can pass to another tenant between two pages of a listing.
+    /// same key. Even the key for `Slug` needs the id, because a slug can be reassigned to another tenant while a
+    /// client is paging through a listing.
     pub(crate) fn key(self, tenant: &Tenant) -> String {
         let id = &tenant.id;
         match self {

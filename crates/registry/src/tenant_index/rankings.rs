@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use reeve_domain::TenantId;
 use reeve_domain::monitoring::top_tenants::By;
 
-/// New listings reuse a ranking for this long. Agents report their load every five seconds.
+/// New listings reuse a ranking for this long. The ranking is still fresh enough, because agents report their load
+/// only every five seconds.
 const SHARED_FOR: Duration = Duration::from_secs(2);
 /// A ranking is forgotten when no page has used it for this long.
 const KEPT_FOR: Duration = Duration::from_secs(15 * 60);

@@ -3,7 +3,8 @@
 //! ```text
 //! consensus ─► publish ─► window (the last revisions, shared) ◄─ cursor of each stream
 //! ```
-//! Each stream holds a cursor instead of a queue, so an event is in memory once, however many watchers there are.
+//! The window is a shared buffer of the most recent revisions. Each stream holds a cursor into the window instead of
+//! its own queue, so an event is in memory only once, however many watchers there are.
 
 mod stream;
 mod window;

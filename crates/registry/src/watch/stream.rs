@@ -75,8 +75,8 @@ impl Subscription {
         })
     }
 
-    /// Copies the next batches. A stream that is still catching up may be any distance behind. Once it has caught up,
-    /// falling more than `QUEUE_MAX` behind is an error.
+    /// Copies the next batches from the window. A new stream may start anywhere in the window. Once the stream has
+    /// caught up, it fails if it falls more than `QUEUE_MAX` revisions behind.
     fn take(&mut self) -> Result<(), ()> {
         let window = self.window.read();
         if window.check(self.cursor).is_err() {

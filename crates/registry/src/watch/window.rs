@@ -13,8 +13,8 @@ pub const WINDOW_MAX: usize = 100_000;
 
 /// Encodings are cached for this many recent changes. A watcher that is further behind encodes each change itself.
 const WIRE_MAX: usize = super::QUEUE_MAX;
-/// A change's encoding is cached for at most this many networks. Watchers on any other network encode the change
-/// themselves.
+/// A tenant's endpoint depends on the watcher's network, so each network needs its own encoding of a change. Encodings
+/// are cached for at most this many networks. Watchers on any other network encode the change themselves.
 const NETWORKS_MAX: usize = 8;
 
 /// All events of one change.
@@ -86,8 +86,8 @@ impl Window {
         Ok(())
     }
 
-    /// Adds the next revision. Returns false if it is already known. After a gap the window restarts, so that no stream
-    /// reads across the gap.
+    /// Adds the next revision. Returns false if the revision is already known. If revisions were skipped, the window
+    /// is emptied first. Streams that are behind then fail instead of silently missing those revisions.
     pub(super) fn push(&mut self, batch: Batch) -> bool {
         let head = self.head();
         if batch.revision <= head {

@@ -1,8 +1,8 @@
 //! Delivers lifecycle events to webhooks, from the leader. Each webhook has its own task, so a dead endpoint does not
 //! delay other webhooks.
 //!
-//! Progress is kept in memory and committed about once a minute. A new leader sends again the events that were sent
-//! after the last commit.
+//! Progress is kept in memory and committed about once a minute. A new leader resumes from the last commit, so it may
+//! send some events a second time.
 
 mod audience;
 mod send;
@@ -32,8 +32,8 @@ use send::Sender;
 const POLL_EVERY: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
-/// Progress is committed early after this many events. The event log keeps only recent events, and a new leader must
-/// still find the committed position in it.
+/// After this many events, progress is committed without waiting for `COMMIT_EVERY`. The event log keeps only recent
+/// events, and a new leader must still be able to find the committed position in that log.
 const COMMIT_AFTER_EVENTS: u64 = 1_000;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 

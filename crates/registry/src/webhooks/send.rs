@@ -16,7 +16,8 @@ use crate::NodeContext;
 use crate::controllers::wall;
 
 const CONTENT_TYPE: &str = "application/cloudevents+json";
-/// The timeout of a test delivery. It must be shorter than a client's timeout for a call to one node.
+/// The timeout of a test delivery. The API client that requested the test waits for the result, so this timeout must
+/// be shorter than the client's timeout for a call to one node.
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]

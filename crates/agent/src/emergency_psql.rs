@@ -12,8 +12,8 @@ use reeve_host::installation::emergency_psql::{self as psql, Instance};
 use crate::config::Config;
 use crate::records;
 
-/// The databases that every instance has. Any other database is recognized by the tenant id at the start of its name,
-/// including the databases that a restore creates.
+/// The databases that every instance has. Any other database name must begin with a tenant id to be recognized. The
+/// names of the databases that a restore creates also begin with a tenant id.
 const SERVER_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 /// The command line of `reeve-agent psql`.

@@ -22,7 +22,8 @@ use tracing::{info, warn};
 use super::snapshot;
 use super::stream::Stream;
 
-/// The delay before a resend starts, because a migration's next statement often changes the same table.
+/// The delay before a resend starts. Waiting helps because a migration's next statement often changes the same table
+/// again.
 const DELAY: Duration = Duration::from_millis(300);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LONGEST: Duration = Duration::from_secs(60);

@@ -1,4 +1,5 @@
-//! Runs a task for each change stream that the registry orders, and drops the slots and objects of removed streams.
+//! Runs a task for each change stream that the registry assigns to this agent, and drops the slots and objects of
+//! removed streams. The registry describes each stream in an "order" (a `StreamOrder`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub struct Runner {
     allowed_hosts: Vec<String>,
     /// When the last sweep succeeded. `None`: a sweep is due.
     swept: Option<Instant>,
-    /// The streams' databases by slot name. The isolation check reads a copy, so that it does not report these slots.
+    /// Maps each stream's slot name to the stream's database. The isolation check gets a copy of this map, and does
+    /// not report the slots in it.
     registered: BTreeMap<String, String>,
 }
 
@@ -105,8 +107,8 @@ impl Runner {
         if wanted != self.registered {
             self.swept = None;
             self.registered.extend(wanted.clone());
-            // Publish nothing to the isolation check before the first sweep. Until then, the list lacks the slots that
-            // an earlier run of the agent left, and the check would report them.
+            // Do not pass `registered` to the isolation check before the first sweep. Until that sweep, the map lacks
+            // any slots left over from an earlier run of the agent, and the check would report those slots.
             let is_listed = self.context.hosting.streams().registered.lock().is_some();
             if is_listed {
                 self.context.continuity.register(self.registered.clone());
@@ -249,8 +251,9 @@ impl Runner {
         }
     }
 
-    /// Polls the catalogs on behalf of streams that are not streaming. Even these need polls: if a published table
-    /// loses its key, PostgreSQL refuses to update the table until a poll notices the change.
+    /// Polls the catalogs on behalf of streams that are not in the `Streaming` state. Such streams still need polls.
+    /// If a published table loses its key, PostgreSQL refuses to update the table until a poll removes the table from
+    /// the publication.
     fn poll_for_idle_streams(&mut self) {
         if !polling::is_used(self.context.hosting.server()) {
             return;
@@ -271,8 +274,8 @@ impl Runner {
         }
     }
 
-    /// On an external server, drops the slots that retain too much WAL. This replaces `max_slot_wal_keep_size`, which
-    /// only the provider can set there.
+    /// On an external server, drops the slots that retain too much WAL. The agent must enforce this limit itself,
+    /// because only the provider can set `max_slot_wal_keep_size` on such a server.
     async fn limit_wal(&mut self) -> Result<(), Error> {
         if self.context.hosting.own().is_some() || self.streams.is_empty() {
             return Ok(());
@@ -337,7 +340,7 @@ impl Rules {
     }
 }
 
-/// Returns a copy of the order in which the fields that can change without restarting the task are cleared.
+/// Copies `order`, and clears the fields that can change without a restart of the task.
 fn work_of(order: &StreamOrder) -> StreamOrder {
     StreamOrder {
         position: 0,

@@ -1,7 +1,7 @@
 //! Creates a slot, and reads a stream's tables as they were at the point where the slot begins.
 //!
-//! The tables are read as the dump role. They are read with `COPY` rather than `SELECT`, because planning a query
-//! could run a tenant's function that an index uses.
+//! The tables are read as the dump role, with `COPY` rather than `SELECT`. An index may use a tenant's function, and
+//! planning a `SELECT` could run that function.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -32,7 +32,8 @@ const MIGRATION_POLL: Duration = Duration::from_secs(1);
 const IS_BLOCKING: &str =
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND $1 = ANY (pg_blocking_pids(pid)))";
 
-/// Describes up to three sessions that block the session `$1`, or else the session that holds the slot `$2`.
+/// Describes up to three sessions that block the session with the pid `$1`. If `$1` is NULL, the blocked session is
+/// the session that holds the slot `$2`.
 /// A prepared transaction has the pid 0.
 const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
         ELSE format('session %s of role %s in database %s, whose transaction has been open for %s s', \
@@ -46,7 +47,7 @@ const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDE
 /// Whether a table is unchanged since the snapshot. Catalog rows show the state at the snapshot, whereas catalog
 /// functions see the present, so the query compares the two.
 ///
-/// A changed table must not be read. A rewritten table would look empty, and a column that has taken another's name
+/// A changed table must not be read. A rewritten table would look empty. A column that was given another column's name
 /// would be read under the wrong masking rule.
 const IS_UNCHANGED: &str = "SELECT coalesce(oid = to_regclass($2) AND relfilenode = pg_relation_filenode(oid), false) \
         AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND attname::text IS DISTINCT FROM \
@@ -142,7 +143,8 @@ async fn begin<'a>(
         stream,
         pid: pid.fetch_one(&mut session).await?,
         lsn,
-        // Use an LSN just before the slot's, because the first streamed transaction can commit at the slot's own LSN.
+        // Give the snapshot's events an LSN just before the slot's LSN, because the first streamed transaction can
+        // commit at exactly the slot's LSN.
         commit: stream.origin.commit(lsn - 1, envelope::now(), None),
         number: 0,
         batch: Batch::default(),
@@ -152,7 +154,8 @@ async fn begin<'a>(
     Ok((exporter, session, reader))
 }
 
-/// Returns `what`, followed by the sessions that block either the session `pid` or the creation of `slot`.
+/// Builds a message from the text `what` and a list of the sessions that block either the session `pid` or the
+/// creation of `slot`.
 async fn blockers(server: &Server, what: &str, pid: Option<i32>, slot: &str) -> String {
     let query = sqlx::query_scalar(BLOCKERS).bind(pid).bind(slot);
     let sessions: Vec<String> = query.fetch_all(server).await.unwrap_or_default();

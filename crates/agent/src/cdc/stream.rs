@@ -54,8 +54,8 @@ pub(super) struct Stream {
     pub slot: String,
     pub origin: Origin,
     pub selection: Selection,
-    /// The selections from before the latest edit of the stream. Until that edit is applied, the sink may still hold
-    /// rows that were sent under them.
+    /// The table and masking rules from before the latest edit of the stream. Until that edit is applied, the sink may
+    /// still hold rows that were sent under these earlier rules.
     earlier: Vec<Selection>,
     pub progress: Progress,
 }
@@ -286,9 +286,8 @@ impl Stream {
         delivery.pump(queue, read).await
     }
 
-    /// Returns the edit that has not been applied yet, if any. The edit takes effect at an LSN that this function
-    /// writes.
-    /// Call this after reading the catalog, so that the LSN is later than that read.
+    /// Returns the edit that has not been applied yet, if any. This function writes a WAL record, and the edit takes
+    /// effect at that record's LSN. Call this after reading the catalog, so that the record is written after the read.
     async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
         let (applied, announced) = {
             let achieved = self.progress.lock();

@@ -1,11 +1,11 @@
 //! Decides whether a stream on an external server can continue, given that the provider may have failed over.
 //!
-//! A promoted standby may lack commits that the sink already has. Its copy of the slot may also be ahead of the sink.
-//! To detect a failover, the agent records in the tenant's database the timeline on which each stream last sent
-//! changes.
+//! A promoted standby may lack commits that the sink already has. The standby's copy of the slot may also be ahead of
+//! the sink. To detect a failover, the agent records the timeline on which each stream last sent changes. The record
+//! is kept in the tenant's database.
 //!
-//! While the server is on that timeline, the agent trusts the slot. On another timeline, only the agent process that
-//! was sending can prove that nothing is lost, because only that process remembers how far it got.
+//! While the server is on the recorded timeline, the agent trusts the slot. On another timeline, only the agent
+//! process that was sending the changes can prove that nothing is lost. No other process knows how far the stream got.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,8 +58,8 @@ pub(super) struct Start<'a> {
 impl Timelines {
     /// Records that the stream's slot was created at `lsn`. Call this before sending the snapshot.
     pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
-        // Event IDs are built from LSNs. If the sink may already have IDs above `lsn`, it would skip the snapshot's
-        // events, so report a gap.
+        // Event IDs are built from LSNs. A sink that already has IDs above `lsn` would skip the snapshot's events. So
+        // report a gap if such IDs may have been sent.
         if self.0.lock().get(start.slot).is_some_and(|sent| sent.at_most > lsn) {
             return Err(Stop::Gap(LOST_CHANGES.to_owned()));
         }
@@ -74,8 +74,8 @@ impl Timelines {
         let end = slots::flushed_lsn(start.server).await?;
         let recorded = polling::timeline(start.session, start.slot).await?;
         // The progress that this process remembers is valid only if no other agent has sent changes in the meantime.
-        // The epoch tells the cases apart: a failover at the provider raises it by one, whereas a handover to another
-        // agent and back raises it by two.
+        // The epoch shows whether another agent was active. A failover at the provider raises the epoch by one,
+        // whereas a handover to another agent and back raises it by two.
         let is_last = |sent: &Sent| {
             start.epoch <= sent.epoch + 1 && recorded == Some(name(&sent.system, sent.timeline))
         };
@@ -100,7 +100,7 @@ impl Timelines {
                 }
                 (sent.stored.max(position), sent.at_most)
             }
-            // Another agent may have sent any of the server's WAL.
+            // Another agent may have sent changes up to the end of the server's WAL.
             None if recorded == Some(name(&system, timeline)) => (position.max(confirmed), end),
             None => {
                 let why = "the provider failed over, and the agent does not know which changes were sent";
@@ -112,7 +112,8 @@ impl Timelines {
         Ok(stored)
     }
 
-    /// Records progress. Call before sending anything up to `at_most`, and before confirming `stored` to the slot.
+    /// Records progress. Call this before sending the changes up to `at_most`, and before confirming the LSN `stored`
+    /// to the slot.
     pub(super) fn advance(&self, slot: &str, epoch: u64, stored: u64, at_most: u64) {
         if let Some(sent) = self.0.lock().get_mut(slot) {
             (sent.epoch, sent.stored) = (epoch, sent.stored.max(stored));

@@ -10,7 +10,8 @@ use reeve_schema::{Folder, Options};
 use tokio::sync::watch;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A check reads every file and can be slow. So the pause after a check is at least this many times its duration.
+/// The pause after a check is at least the check's duration multiplied by this factor. A check reads every file and
+/// can be slow.
 const IDLE_FACTOR: u32 = 100;
 
 /// Maps each configured channel to its newest version, or to the reason why its folder cannot be used.

@@ -21,7 +21,7 @@ type Chunks = HashMap<Vec<u8>, Vec<u8>>;
 /// The channels that this agent has fetched.
 pub struct PushedChannels {
     api: Api,
-    /// One lock per channel, so that tenants that start together share one download.
+    /// Each channel has its own lock, so that concurrent requests for a channel share one download.
     cache: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Cached>>>>,
     newest: Mutex<HashMap<String, u32>>,
 }
@@ -40,7 +40,8 @@ impl PushedChannels {
         PushedChannels { api, cache: Mutex::default(), newest: Mutex::default() }
     }
 
-    /// Returns the channel as it was pushed at `revision`. If it has to be fetched, it may come from a later push.
+    /// Returns the channel as it was pushed at `revision`. If that revision is not cached, the channel is fetched from
+    /// the registry, and may then come from a later push.
     pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
         // Each trial of a push has its own temporary channel. Evict the channels of all other trials.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);

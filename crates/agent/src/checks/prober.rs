@@ -15,7 +15,8 @@ use reeve_host::round_robin::RoundRobin;
 const UNPROVED_MAX: u32 = 3;
 /// The error code of a probe whose forbidden action succeeded.
 const LEAK: &str = "LEAK";
-/// How many tenants with an open finding are probed again in each round, so that a repaired finding closes soon.
+/// Each round probes up to this many of the tenants that have an open finding, so that a finding closes soon after its
+/// cause is repaired.
 const RECHECKS_MAX: usize = 4;
 
 /// Chooses the tenants to probe, and counts their inconclusive probes.
@@ -31,8 +32,9 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// The tenants to probe now: a few with an open finding, the next `many` in round-robin order, and those postponed
-    /// earlier. A `busy` tenant is postponed, so that no probe waits for a step.
+    /// Returns the tenants to probe now: a few tenants with an open finding, the next `many` tenants in round-robin
+    /// order, and the tenants that were postponed earlier. A tenant in `busy` has a running step. Its probe is
+    /// postponed, so that no probe waits for a step.
     pub fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
@@ -95,8 +97,8 @@ impl ProbeResults {
         self.verdicts.insert(tenant.clone());
     }
 
-    /// Removes and returns the findings, and the tenants with a conclusive probe. The results of `half_done` tenants
-    /// stay for the next round, because a step was running on them.
+    /// Removes and returns the findings, and the tenants with a conclusive probe. `half_done` lists the tenants on
+    /// which a step was running. Their results are kept for the next round.
     pub fn take(&mut self, half_done: &BTreeSet<TenantId>) -> (Vec<ObservedFinding>, BTreeSet<TenantId>) {
         let waits = |found: &ObservedFinding| found.tenant.as_ref().is_some_and(|of| half_done.contains(of));
         let (later, now) = std::mem::take(&mut self.found).into_iter().partition(waits);

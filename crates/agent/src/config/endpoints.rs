@@ -1,7 +1,7 @@
 //! Validates the addresses at which services reach the instance, one per network.
 //!
-//! An address is advertised to the registry only once PostgreSQL's certificate names its host, so that clients can
-//! verify it.
+//! The agent advertises an address to the registry only after PostgreSQL's certificate includes that host. Otherwise
+//! clients could not verify the certificate.
 
 use std::fmt;
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::endpoints::check_host;
 use super::{Config, ENV_PREFIX, Mode};
 
-/// The maximum length of the account's name. It exceeds PostgreSQL's own limit, because Azure's older servers expect
-/// `user@server` and remove the suffix themselves.
+/// The maximum length of the account's name. This is more than PostgreSQL's own limit, because Azure's older servers
+/// expect a name of the form `user@server`, and remove the `@server` suffix themselves.
 const USER_BYTES_MAX: usize = 127;
 
 /// The keys and tables that apply only if the agent runs PostgreSQL itself. Each comes with the advice that the error
@@ -191,7 +191,8 @@ impl VaultSecret {
     }
 }
 
-/// Refuses the keys that the chosen mode would ignore, and applies the default that depends on the mode.
+/// Refuses the keys that the chosen mode would ignore. For an external server, also makes `external.host` the default
+/// for `postgres.advertise_host`.
 pub(super) fn apply_mode(layered: &mut Layered<Config>) -> Result<(), Error> {
     if layered.config.postgres.mode == Mode::Managed {
         let why = "is read only with postgres.mode = \"external\"";

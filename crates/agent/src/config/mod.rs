@@ -402,7 +402,8 @@ impl Config {
         if self.postgres.audit.max_spool_mb == 0 {
             return wrong("postgres.audit.max_spool_mb", "must be at least 1MB");
         }
-        // The limit needs some margin: one log file grows up to 10 MB, and the current file is never deleted.
+        // The size limit must be well above the size of one log file. A file grows up to 10 MB, and the current file
+        // is never deleted.
         if (1..20).contains(&self.postgres.logs.max_size_mb) {
             return wrong("postgres.logs.max_size_mb", "must be 0 (no limit) or at least 20MB");
         }

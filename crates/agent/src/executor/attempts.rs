@@ -14,8 +14,8 @@ pub(crate) struct LatestAttempts {
     noted: Notify,
 }
 
-/// How far an operation had got when an attempt was ordered. Forward steps come before undo steps. Otherwise,
-/// positions compare by step and then by attempt.
+/// How far an operation had progressed when the registry ordered an attempt. Every forward step counts as earlier than
+/// every undo step. Apart from that, positions are compared by step and then by attempt.
 ///
 /// A newer epoch resets the position, because a registry that was restored from a snapshot may have lost the
 /// operation's progress.
@@ -37,7 +37,8 @@ impl AttemptPosition {
         }
     }
 
-    /// Whether this attempt supersedes the running one, because it is a rollback or a later attempt at the same step.
+    /// Whether `self` supersedes `running`. An undo step supersedes a forward step, and a later attempt supersedes an
+    /// earlier attempt at the same step.
     fn ends(&self, running: &AttemptPosition) -> bool {
         let same_step = (self.back, self.step) == (running.back, running.step);
         (self.back && !running.back) || (same_step && self.attempt > running.attempt)

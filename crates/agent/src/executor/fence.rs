@@ -33,7 +33,7 @@ impl Fence {
         Ok(Fence { path, seen: Mutex::new(seen) })
     }
 
-    /// Checks an order's epoch. A new epoch is on disk when this returns.
+    /// Checks an order's epoch. If the epoch is new, writes it to disk before returning.
     pub fn check_epoch(&self, group: &str, epoch: u64) -> io::Result<EpochCheck> {
         let mut seen = disk::lock(&self.seen);
         let known = seen.get(group).copied().unwrap_or(0);

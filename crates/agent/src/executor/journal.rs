@@ -55,7 +55,7 @@ impl Journal {
             else {
                 continue;
             };
-            // A step whose outcome is lost runs again, which is safe.
+            // If a step's outcome is lost, the step runs again, which is safe.
             if let Some(outcomes) = disk::read_state(&path, None)? {
                 held.insert(operation.to_owned(), outcomes);
             }
@@ -85,8 +85,8 @@ impl Journal {
 
     /// Whether a step of the operation was undone in this epoch or a later one.
     ///
-    /// An undo in an older epoch does not count. The registry may since have been restored from a snapshot taken
-    /// before the undo, and then it runs the operation forwards again.
+    /// An undo in an older epoch does not count. In the meantime, the registry may have been restored from a snapshot
+    /// that predates the undo. The restored registry then runs the operation forwards again.
     pub fn has_begun_undo(&self, operation: &str, epoch: u64) -> bool {
         let back = |t: &JournalEntry| t.direction == Direction::Undo as i32 && t.epoch >= epoch;
         disk::lock(&self.held).get(operation).is_some_and(|tries| tries.iter().any(back))

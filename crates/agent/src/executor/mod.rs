@@ -1,4 +1,5 @@
-//! Executes step orders: checks the epoch and the journal, runs the step, journals and reports the result.
+//! Executes the steps that the registry orders. For each order, the executor checks the epoch and the journal, runs
+//! the step, writes the result to the journal, and reports the result.
 //!
 //! Tenants are processed concurrently, up to a limit. The steps of one tenant run strictly in sequence.
 
@@ -80,8 +81,8 @@ pub struct StepExecutor {
     permits: Semaphore,
     latest: LatestAttempts,
     tenants: Mutex<HashMap<TenantId, Arc<TenantLock>>>,
-    /// The tenants that this agent process has had orders for. The value is true once a step has verified the tenant's
-    /// complete removal.
+    /// The tenants for which this agent process has received orders. The value is true once a step has verified the
+    /// tenant's complete removal.
     ordered: Mutex<BTreeMap<TenantId, bool>>,
     /// Tenants whose isolation a step has verified. They stay here until a round of the isolation check reports them.
     proved: Mutex<BTreeSet<TenantId>>,
@@ -190,7 +191,8 @@ impl StepExecutor {
             return Err(io::Error::other("the step has no key"));
         };
         let limit = limit_of(order);
-        // Stop retrying early enough to report a failed write before the registry times the step out.
+        // Stop retrying disk writes before the step times out in the registry, so that there is still time to report
+        // the failure.
         let retry_until = Instant::now() + limit - limit / 6;
         let checked = retry_write(retry_until, || self.fence.check_epoch(&order.group, order.epoch)).await;
         let epoch_check = match checked {
@@ -203,8 +205,8 @@ impl StepExecutor {
                 order.epoch, order.group
             )));
         }
-        // The registry would ignore a journaled report from another epoch. In that case, run the step again, which is
-        // safe.
+        // Reuse a journaled report only if it is from this epoch, because the registry would ignore any other report.
+        // Otherwise run the step again, which is safe.
         if let Some(report) = self.journal.recall(key).filter(|report| report.epoch == order.epoch) {
             return Ok(report);
         }
@@ -226,8 +228,8 @@ impl StepExecutor {
             Err(StepFailure::retry("NOT_PRIMARY", why))
         });
         let mut done = report(order, result);
-        // The registry keeps only the last attempt's error. Copy the earlier error into the proof so that it is not
-        // lost.
+        // The registry keeps only the last attempt's error. If this attempt succeeded after a failed attempt, copy
+        // the failed attempt's error into the proof, so that the error is not lost.
         if done.error.is_empty()
             && let Some(before) = self.journal.failed_before(key)
         {
@@ -333,13 +335,14 @@ impl StepExecutor {
         limited.await.unwrap_or_else(timed_out)
     }
 
-    /// Tenants that this agent process has had orders for, and whether each was since verified to be gone.
+    /// The tenants for which this agent process has received orders. The value is true if a step has since verified
+    /// that the tenant is gone.
     pub fn ordered(&self) -> BTreeMap<TenantId, bool> {
         self.ordered.lock().clone()
     }
 
-    /// Forgets which tenants had orders, and which were verified. Call this when another member may have changed the
-    /// tenants.
+    /// Forgets the tenants for which orders were received, and the tenants whose isolation a step has verified. Call
+    /// this when another member of the group may have changed the tenants.
     pub fn forget_orders(&self) {
         self.ordered.lock().clear();
         self.proved.lock().clear();
@@ -402,8 +405,8 @@ impl StepExecutor {
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
-            // Of the steps that lock the tenant, cancel only those that run migration files. The others finish within a
-            // minute, so the next attempt just waits for them.
+            // Cancel a step that locks the tenant only if the step runs migration files. Every other such step
+            // finishes within a minute, so the next attempt just waits for it.
             () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
@@ -436,8 +439,8 @@ impl StepExecutor {
         match goal {
             // Without this entry, the tenant would count as missing here until the registry reports it as deleted.
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
-            // A move drops the roles on the source, or on the target if it fails. Either way, the tenant is on
-            // another group.
+            // A successful move drops the roles on the source group, and a failed move drops them on the target
+            // group. Either way, the tenant is on another group.
             Goal::DropRoles => drop(self.ordered.lock().remove(tenant)),
             Goal::CreateRoles | Goal::AdoptDatabase if undo => drop(self.ordered.lock().remove(tenant)),
             Goal::Probe if !undo => drop(self.proved.lock().insert(tenant.clone())),
@@ -605,8 +608,8 @@ fn not_saved(what: &str, error: &io::Error) -> StepFailure {
     StepFailure::retry("AGENT_DISK", format!("{what} cannot be written to the agent's disk: {error}"))
 }
 
-/// Waits until the order's `not_before`, because the registry sends a retry a little before it is due. That time comes
-/// from the registry's clock.
+/// Waits until the time in the order's `not_before` field, which comes from the registry's clock. The wait is needed
+/// because the registry sends the order for a retry a little early.
 async fn wait_until_due(order: &StepOrder) {
     let Some(due) = &order.not_before else {
         return;

@@ -1,6 +1,6 @@
 //! Decides whether this agent is the acting agent, which is the only agent that may change the external server. The
-//! group's other agents are spares. An agent acts while the registry names it as the leader and it holds the group's
-//! lock on the server.
+//! group's other agents are spares. To act, an agent must be named as the group's leader by the registry, and must
+//! hold the group's lock on the server.
 //!
 //! The agent keeps the lock while the registry is unreachable. If the agent loses the lock, it waits for a new
 //! response from the registry before taking the lock again, because the registry may have chosen another leader
@@ -82,8 +82,8 @@ async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
     let (server, admission) = (external.server(), external.admission());
     admission.fetch_unless(|_| false).await?;
     server.close_idle_sessions();
-    // A group with tenants must already have claimed its server. Check the claim before creating anything, so that an
-    // empty server is not mistaken for the group's server.
+    // If the group has tenants, it has already claimed its server, so a server without that claim is the wrong
+    // server. Check before creating anything, so that an empty server is not mistaken for the group's server.
     if admission.has_tenants() && !in_time(shared::has_claim(external.observer())).await? {
         return Err(another_server());
     }

@@ -6,8 +6,8 @@
 //! sync: reports to the registry ─────┤
 //!                                    └─► admission: grants and revokes CONNECT, ends sessions ◄─ reader
 //! ```
-//! Only the acting agent changes the server. A spare agent runs the same tasks, but they only read until that agent
-//! takes over.
+//! Only one of the group's agents, the acting agent, changes the server. A spare agent runs the same tasks, but its
+//! tasks only read from the server until the spare takes over.
 
 mod acting;
 mod admission;
@@ -74,13 +74,13 @@ struct Shared {
     observation: watch::Sender<Observation>,
     /// Asks the monitor to check the server now, over a new connection.
     check_now: Notify,
-    /// Why this agent cannot act although the registry names it as the leader.
+    /// Why this agent cannot become the acting agent, although the registry names it as the group's leader.
     cannot_act: Mutex<Option<String>>,
     is_stopping: AtomicBool,
 }
 
 impl External {
-    /// The server handle for changes. It opens admin sessions only while this agent acts.
+    /// The server handle for changes. It opens admin sessions only while this agent is the acting agent.
     pub fn server(&self) -> &Server {
         &self.0.server
     }
@@ -127,7 +127,7 @@ impl External {
         self.0.answer.borrow().topology.has_streams
     }
 
-    /// How many starts of the server, including failovers, this process has seen.
+    /// How many times this agent process has seen the server start. A failover counts as a start.
     pub fn starts(&self) -> u32 {
         self.0.observation.borrow().starts
     }
@@ -216,8 +216,8 @@ impl External {
         seen.await.is_ok_and(|seen| is_disturbed(&seen))
     }
 
-    /// Waits until the server's major version changes. The agent chose its SQL and its client programs for the old
-    /// version.
+    /// Waits until the server's major version changes. The agent must then restart, because it chose its SQL and its
+    /// client programs for the old version.
     pub(crate) async fn upgraded(&self) {
         let (known, mut observations) = (self.server().connector().major, self.0.observation.subscribe());
         // The sender lives as long as `self`.

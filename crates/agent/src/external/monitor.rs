@@ -75,7 +75,7 @@ pub(super) struct Monitor {
 
 /// The server has refused the account's password.
 struct Refusal {
-    /// The password that was last read from its file, variable or Vault, and then tried.
+    /// The password that was last read and tried. Its source is a file, an environment variable or Vault.
     tried: Option<Zeroizing<String>>,
     why: String,
     logins: Backoff,
@@ -293,7 +293,8 @@ impl Refusal {
     }
 }
 
-/// The system identifier and the timeline. Empty and 0 if the provider does not let the account read them.
+/// Returns the system identifier and the timeline. If the provider does not let the account read them, returns an
+/// empty string and 0.
 pub(super) async fn identity(session: &mut PgConnection) -> Result<(String, u32), Error> {
     match sqlx::query_as::<_, (String, i64)>(IDENTITY).fetch_one(session).await.map_err(Error::from) {
         Ok((identifier, timeline)) => Ok((identifier, u32::try_from(timeline).unwrap_or_default())),

@@ -1,4 +1,4 @@
-//! Checks the provider's reader endpoint. Also ends the sessions on that endpoint whose logins would now be refused.
+//! Checks the provider's reader endpoint. Also ends a session on that endpoint if its role may no longer log in.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// How often to reconnect, since the host name may resolve to another replica each time.
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a refused password.
-/// The replica may not have the new password yet, and failed logins may lock the account.
+/// The pause after the replica has refused the account's password. The password may have been changed without the
+/// change reaching the replica yet. The pause is long because repeated failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// A reader that lags behind the writer by more than this gets no clients.
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -146,7 +146,8 @@ pub(super) async fn run(external: External) {
     }
 }
 
-/// Checks the reader. Then, until it is time to reconnect, keeps ending the sessions there that are not admitted.
+/// Checks the reader. Then, until it is time to reconnect, repeatedly ends the reader's sessions whose roles may no
+/// longer log in.
 async fn serve(
     external: &External,
     server: &Arc<Server>,
@@ -174,8 +175,8 @@ async fn serve(
 /// A position in the writer's WAL, the time when it was read, and the writer's start count at that time.
 type Position = (String, Instant, u32);
 
-/// Whether the reader is up to date: it must replay the `awaited` WAL position within `LAG_MAX`. Once it has, the
-/// writer's current position becomes the next `awaited`.
+/// Whether the reader is up to date. To count as up to date, the reader must replay the WAL position in `awaited`
+/// within `LAG_MAX`. Once the reader reaches that position, `awaited` is set to the writer's current position.
 async fn is_current(
     external: &External,
     server: &Server,

@@ -1,4 +1,4 @@
-//! Opens and ends tenants' sessions on a server whose processes the agent cannot see.
+//! Opens and ends tenants' sessions on an external server, where the agent cannot see PostgreSQL's OS processes.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ const LOGIN_MAX: Duration = Duration::from_secs(5);
 
 const END_OF_LOGINS: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1)";
-/// Ends the sessions of the service logins and personal logins of the tenants in `$1`, or of all tenants if `$2` is
-/// true. If `$3` is true, also ends every session whose login would now be refused. Set `$3` for a replica, because no
-/// step ends those sessions there.
+/// Ends the sessions of tenants' service logins and personal logins. `$1` lists the tenants, and `$2` is true to
+/// select all tenants. If `$3` is true, the query also ends every session whose login would now be refused. Set `$3`
+/// for a replica, because no step ends such sessions on a replica.
 const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND r.oid IN {our_roles} \
     AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \

@@ -41,8 +41,8 @@ impl Waiting {
 }
 
 impl External {
-    /// Returns once the registry and the server have both answered, however long that takes. Meanwhile it publishes the
-    /// reason for the wait on `why`.
+    /// Returns once the registry and the server have both answered, however long that takes. While waiting, sends the
+    /// reason for the wait to the watch channel `why`.
     pub(crate) async fn start(
         config: &Config,
         settings: &ExternalSettings,

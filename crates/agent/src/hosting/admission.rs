@@ -87,8 +87,9 @@ impl Hosting {
         .await
     }
 
-    /// Runs changes one at a time, each to completion even if its step is cancelled. Otherwise a statement that
-    /// a cancelled step had sent could close the tenant after the undo has reopened it.
+    /// Runs changes one at a time. Each change runs to completion, even if the step that began it is cancelled.
+    /// Otherwise a statement from a cancelled step could still be running, and could close the tenant after the step's
+    /// undo has reopened the tenant.
     async fn in_order(
         &self,
         change: impl Future<Output = Result<(), Error>> + Send + 'static,

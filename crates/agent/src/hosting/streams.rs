@@ -39,9 +39,9 @@ impl Hosting {
         }
     }
 
-    /// Makes the isolation check accept the objects of change streams in this database until they are cleaned up. Call
-    /// this before a database that was replaced and kept goes back into service. That database may still have
-    /// the publications of a deleted stream.
+    /// Makes the isolation check accept the objects that change streams installed in `database`, until those objects
+    /// are cleaned up. Call this before putting a replaced database back into service, because that database may still
+    /// have the publications of a deleted stream.
     pub fn expect_streams_in(&self, database: &str) {
         if let Some(registered) = self.streams().registered.lock().as_mut() {
             registered.insert(database.to_owned(), database.to_owned());

@@ -65,7 +65,8 @@ impl MemberMetrics {
         metrics
     }
 
-    /// Returns the name of the lag metric if the lag is unknown now. A standby knows its lag only while it streams.
+    /// If the lag is currently unknown, returns the name of the lag metric, so that the caller can omit that metric. A
+    /// standby knows its lag only while it streams WAL from the primary.
     pub(super) fn unknown(&self) -> Option<&'static str> {
         let is_primary = self.role.get_or_create(&[("role", "primary")]).get() == 1;
         (!is_primary && self.streaming.get() == 0).then_some("reeve_member_lag_bytes")

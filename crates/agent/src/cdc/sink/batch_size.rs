@@ -11,7 +11,8 @@ const GROW_AFTER_MAX: u32 = 4_096;
 
 pub(super) struct BatchSize {
     limit: usize,
-    /// The previous limit, to return to if a larger request fails. It is cleared once a larger request succeeds.
+    /// The value of `limit` before it was raised. If a larger request fails, `limit` returns to this value. If a
+    /// larger request succeeds, this field is cleared.
     proven: Option<usize>,
     successes: u32,
     grow_after: u32,
@@ -61,8 +62,8 @@ impl BatchSize {
         (self.limit, self.successes) = (proven.unwrap_or(bytes / 2), 0);
     }
 
-    /// Records a failure that the size may have caused. Only a second failure in a row lowers the limit, so the first
-    /// retry is the same request with the same id.
+    /// Records a failure that may be due to the request's size. Only a second failure in a row lowers the limit, so
+    /// the first retry is the same request with the same id.
     pub(super) fn failed(&mut self, bytes: usize) {
         if std::mem::replace(&mut self.has_failed, true) {
             self.too_large(bytes);

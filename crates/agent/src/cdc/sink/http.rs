@@ -62,7 +62,8 @@ impl Http {
         };
         self.retry_after = error.retry_after.map(|pause| pause.min(RETRY_AFTER_MAX));
         let (is_too_large, may_be_too_large) = match &error.failure {
-            // Proxies and frameworks also return these statuses for a body that is too large or too slow.
+            // 413 is the proper status for a body that is too large. Some proxies and frameworks return one of the
+            // other statuses when a body is too large or arrives too slowly.
             Failure::Status(status) => {
                 (*status == 413, matches!(status.as_u16(), 400 | 408 | 500 | 502 | 504))
             }

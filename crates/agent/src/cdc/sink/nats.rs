@@ -1,4 +1,4 @@
-//! Publishes each event as one message to NATS JetStream, in order, and waits for the stream's acknowledgements.
+//! Publishes each event as one message to NATS JetStream, in order, and waits for JetStream's acknowledgements.
 //!
 //! Several messages are in flight at once. Every message except the first carries its predecessor's ID in the header
 //! `Nats-Expected-Last-Msg-Id`. So if JetStream fails to store one message, it also rejects all the messages after it.
@@ -26,7 +26,7 @@ const WRONG_LAST_ID: u32 = 10_070;
 pub(in crate::cdc) struct Nats {
     servers: Servers,
     session: Option<Session>,
-    /// The last event that the stream acknowledged.
+    /// The last event that JetStream acknowledged.
     stored: Option<EventId>,
     in_flight: usize,
 }
@@ -76,7 +76,7 @@ impl Nats {
         }
     }
 
-    /// Publishes a group of events, starting at index `first`. After an error the connection is closed.
+    /// Publishes one or more events, starting at index `first`. After an error the connection is closed.
     async fn publish(
         &mut self,
         mut session: Session,

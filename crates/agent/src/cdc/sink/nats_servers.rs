@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 const ERRORS_MAX: usize = 3;
 
 pub(super) struct Servers {
-    /// Never empty. The first is the one in use, or the one to try next.
+    /// The list is never empty. Its first server is either in use or will be tried next.
     list: Vec<Destination>,
     login: Login,
     tls: Tls,
@@ -86,7 +86,8 @@ impl Servers {
         Err(errors.join("; "))
     }
 
-    /// Connects only to this server's checked addresses, and never to others that the server advertises.
+    /// Connects to the server `to`, using only the addresses that `resolve` has checked. Any other addresses that the
+    /// server advertises are ignored.
     async fn connect_to(&self, to: &Destination) -> Result<Client, String> {
         let addresses: Vec<SocketAddr> =
             resolve(&to.host, to.port).await.map_err(|error| error.to_string())?;

@@ -29,8 +29,9 @@ pub(super) struct LoginSuccess {
 
 /// Whether the tenant should be probed: it has admission rules and an enabled login.
 ///
-/// On an external server, a tenant is probed even if it has no login in `logins`. That list is read from the catalog
-/// there, so a login that was lost in a failover is missing from it. The probe must detect exactly that loss.
+/// On an external server, a tenant is probed even if it has no login in `logins`. For such a server, `logins` is read
+/// from the catalog, and therefore lacks any login that was lost in a failover. The probe must detect such a lost
+/// login.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);
@@ -44,8 +45,8 @@ fn loss_of(hosting: &Hosting, tenant: &TenantId) -> Option<Error> {
 
 /// Probes the login. Returns `None` if the registry returns no password.
 ///
-/// A rejected password may have been rotated, so the probe fetches the password again and retries. It skips the retry
-/// if a recent fetch did not help.
+/// If PostgreSQL rejects the cached password, the password may have been rotated. The probe then fetches the password
+/// again and retries, unless the password from a recent fetch was rejected too.
 pub(super) async fn probe(
     hosting: &Hosting,
     passwords: &PasswordCache,

@@ -8,8 +8,8 @@
 //! - after a failed probe,
 //! - and once per `login_every` in any case.
 //!
-//! Tenants whose last probe failed go first, and get up to half of a round's probes. Beyond a thousand tenants, only
-//! the query that reads the load gets more expensive as tenants are added.
+//! Tenants whose last probe failed go first, and get up to half of a round's probes. Once a server has a thousand
+//! tenants, additional tenants increase only the cost of the query that reads the load.
 //!
 //! These checks never run a tenant's code with more privileges than the tenant has.
 
@@ -76,7 +76,7 @@ impl HealthPlan {
         check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
     }
 
-    /// How long a probe's result stays valid, with this many tenants and rounds that last `took`.
+    /// How long a probe's result stays valid, given the number of tenants and the duration of a round (`took`).
     fn valid_for(&self, tenants: usize, took: Duration) -> Duration {
         let many = self.tries.max(self.least_tries(tenants)).max(1);
         let rounds = tenants.div_ceil(many).max(1);
@@ -90,7 +90,7 @@ impl HealthPlan {
 pub struct DatabaseHealth {
     /// When the last login probe ended.
     pub tried: Option<Instant>,
-    /// When a login last succeeded, or a later round found that nothing had changed since that login.
+    /// When a login last succeeded. Each later round that finds `login_state` unchanged renews this time.
     last_success: Option<Instant>,
     /// A summary of everything that a login depends on, such as the roles and the credential version. Updated each
     /// round.
@@ -195,7 +195,8 @@ impl HealthChecker {
         self.rejections.lock().broken().clone()
     }
 
-    /// Takes the tenant off [`HealthChecker::broken_logins`], until a probe finds its password wrong again.
+    /// Removes the tenant from [`HealthChecker::broken_logins`]. The tenant is added again if PostgreSQL rejects its
+    /// password in a later probe.
     pub fn note_login_set(&self, tenant: &TenantId) {
         self.rejections.lock().note_set_again(tenant);
     }
@@ -241,8 +242,8 @@ impl HealthChecker {
         match statistics::load_of_all(self.hosting.server()).await {
             Ok(loads) => {
                 let mut results = self.results.lock();
-                // A dropped database has no row in `loads`. Clear every state first, so that its tenant counts as
-                // changed and is probed.
+                // A dropped database has no row in `loads`. Clear every `login_state` first, so that the tenant of a
+                // dropped database counts as changed and is probed.
                 results.values_mut().for_each(|health| health.login_state.clear());
                 for (id, load) in loads.into_iter().filter(|(id, _)| known.contains(id)) {
                     let credential = self.tenants.credential_version(&id);
@@ -319,7 +320,7 @@ impl HealthChecker {
             .cloned()
             .collect();
         let mut results = self.results.lock();
-        // A database that is missing has no statistics, and so no entry yet.
+        // If a tenant's database is missing, no statistics were read for it, so `results` has no entry for it yet.
         for tenant in &served {
             results.entry(tenant.clone()).or_default();
         }

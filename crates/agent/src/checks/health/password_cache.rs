@@ -27,7 +27,7 @@ pub(super) struct PasswordCache {
 
 struct CachedPassword {
     login: Arc<Login>,
-    /// The credential's version in the agent's records before the fetch.
+    /// The credential version that the agent's records showed just before this password was fetched.
     version: Option<u64>,
     /// When the password may be fetched again if PostgreSQL rejects it.
     refetch: Backoff,
@@ -59,7 +59,8 @@ impl PasswordCache {
         held.get(tenant).is_none_or(|cached| cached.refetch.is_due(now))
     }
 
-    /// Resets the backoff after a successful login, so that the next rejection fetches the password at once.
+    /// Resets the backoff after a successful login. If the password is rejected later, it is then fetched again at
+    /// once.
     pub(super) fn note_accepted(&self, tenant: &TenantId) {
         if let Some(cached) = self.held.lock().get_mut(tenant) {
             cached.refetch = Backoff::of(PAUSE);
@@ -139,7 +140,7 @@ mod tests {
         };
         assert_eq!(refused(0, 60).await, 1, "no second fetch within a minute");
         assert_eq!(refused(60, 86_400).await, 6 + 23, "the pause doubles from a minute up to an hour");
-        // After a successful login, the next rejection fetches at once.
+        // After a successful login, the next rejection causes a fetch at once.
         passwords.note_accepted(&id);
         assert_eq!(refused(86_400, 86_460).await, 30);
         // A new credential version also causes a fetch at once.

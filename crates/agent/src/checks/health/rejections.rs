@@ -44,9 +44,9 @@ impl Rejections {
 
     /// Records a rejection. `starts` counts how often the server has started or failed over.
     ///
-    /// A login that was already rejected before the restart does not count as lost: an operator may have disabled it.
-    /// A single earlier rejection is ignored, since a probe can reach the new server before the agent notices the
-    /// restart.
+    /// A login does not count as lost if it was already being rejected before the last restart, because an operator
+    /// may have disabled the login. A single earlier rejection is not enough for that conclusion, since a probe can
+    /// reach the restarted server before the agent notices the restart.
     pub(super) fn note_rejected(&mut self, tenant: &TenantId, starts: u32, why: Rejection) {
         let last = self.last.get(tenant).copied();
         let is_lost = match last {

@@ -26,7 +26,8 @@ pub struct HealthSchedule {
 #[derive(Debug, Default)]
 pub(super) struct PeriodicSchedule {
     round_robin: RoundRobin,
-    /// The fraction of a tenant that the last round could not pick. It carries over, in tenant-milliseconds.
+    /// The number of tenants due in a round is rounded down. This is the remainder, in tenant-milliseconds, which
+    /// carries over to the next round.
     credit: u128,
 }
 
@@ -47,8 +48,9 @@ impl PeriodicSchedule {
 }
 
 impl HealthSchedule {
-    /// Chooses `many` of the candidates. Up to half of them are tenants that failed recently. In addition to those
-    /// tenants, at least `least` others are chosen, even if the total then exceeds `many`.
+    /// Chooses the candidates to probe. `many` is the normal number to choose, and up to half of that number goes to
+    /// tenants that failed recently. `least` is the minimum number of other tenants, and applies even if the total
+    /// then exceeds `many`.
     pub(super) fn tries(
         &mut self,
         results: &BTreeMap<TenantId, DatabaseHealth>,

@@ -31,7 +31,8 @@ use self::results::{Identity, Lane, Observed, Results};
 use crate::hosting::Hosting;
 
 const FILE: &str = "integrity.json";
-/// How often the checksum failure counters are read. The interval is short because a crash of PostgreSQL resets them.
+/// How often the checksum failure counters are read. The interval is short because a crash of PostgreSQL resets the
+/// counters, and any failure that was not read by then is lost.
 const POLL_EVERY: Duration = Duration::from_secs(2);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -150,7 +151,8 @@ impl Checker {
                     let v1::SyncIntegrityResponse { requested, damage } = response.into_inner();
                     self.results.lock().recall(damage);
                     if !requested.is_empty() {
-                        // The database may be new, or have just been replaced.
+                        // Refresh the list of databases first. A requested database may be new, or may have just been
+                        // replaced.
                         self.refresh().await;
                         self.results.lock().request(&requested);
                     }

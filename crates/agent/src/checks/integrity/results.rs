@@ -85,7 +85,8 @@ struct Record {
     /// Only `amcheck` can detect this damage. A standby does not run `amcheck`, so its checks cannot clear the damage.
     needs_amcheck: bool,
     last_failure: Option<i64>,
-    /// Set while an urgent check is pending. The value is whether a clean result clears the damage.
+    /// `Some` while an urgent check is pending. The value is true if that check may clear the recorded damage when it
+    /// finds nothing.
     wanted: Option<bool>,
     error: Option<String>,
     /// How many checks in a row have failed, and when the last of them ended.
@@ -99,8 +100,8 @@ struct Record {
 
 /// A damaged database that a restore has replaced, but that still exists under another name.
 ///
-/// Its damage must be remembered, because a new check might not find it again. The database accepts no connections,
-/// and a check needs a connection to find missing files and to run `amcheck`.
+/// The damage must be remembered, because a new check might miss it. A check needs a connection to find missing files
+/// and to run `amcheck`, but a replaced database accepts no connections.
 #[derive(Debug, Serialize, Deserialize)]
 struct Replaced {
     identity: Identity,
@@ -110,8 +111,8 @@ struct Replaced {
 }
 
 impl Results {
-    /// Loads the results. If the file is missing or unusable, every database counts as "not checked". If the member
-    /// already `has_data` in that case, it must get the list of known damage back from the registry.
+    /// Loads the results. If the file is missing or unusable, every database counts as "not checked". In that case, a
+    /// member that already holds data (`has_data`) must get the list of known damage back from the registry.
     pub(super) fn load(path: &Path, every: Duration, has_data: bool) -> Results {
         let saved = std::fs::read(path).ok().and_then(|bytes| {
             let saved = serde_json::from_slice::<Results>(&bytes).ok();
@@ -165,8 +166,8 @@ impl Results {
         self.version
     }
 
-    /// Records new, replaced and dropped databases, and checksum failures. `others` has the names of the databases
-    /// that are reported under [`SERVER`].
+    /// Records checksum failures, and which databases are new, replaced or dropped. `others` has the names of the
+    /// databases that are reported under [`SERVER`].
     pub(super) fn observe(
         &mut self,
         databases: BTreeMap<String, Observed>,

@@ -67,7 +67,8 @@ impl DeliveryState {
         self.last_checked.retain(|tenant, _| known.contains(tenant));
     }
 
-    /// When each database was last checked. A check counts only if the registry accepted all of its findings.
+    /// When each database was last checked. A check counts only if the registry accepted all of that database's
+    /// findings.
     pub(super) fn last_checked(&self) -> &BTreeMap<TenantId, Instant> {
         &self.last_checked
     }

@@ -33,8 +33,8 @@ use crate::unlisted::UnlistedCheck;
 
 /// The maximum number of findings per rule and tenant. Without a limit, one tenant's findings could fill the report.
 const ALIKE_MAX: usize = 10;
-/// Replaces `ALIKE_MAX` for findings about foreign databases. It is higher because an operator needs each database's
-/// name in order to close or allow that database.
+/// Replaces `ALIKE_MAX` for findings about databases that Reeve did not create. This limit is higher because an
+/// operator needs each database's name in order to close or allow that database.
 const FOREIGN_DATABASES_MAX: usize = 100;
 
 /// Which tenants this server hosts, and which of them a step is working on.
@@ -173,12 +173,13 @@ impl IsolationChecker {
         self.state.lock().delivery.accepted().cloned()
     }
 
-    /// When each tenant's database was last checked. A check counts only if the registry accepted all of its findings.
+    /// When each tenant's database was last checked. A check counts only if the registry accepted all of that
+    /// database's findings.
     pub fn last_checked(&self) -> BTreeMap<TenantId, Instant> {
         self.state.lock().delivery.last_checked().clone()
     }
 
-    /// Returns when there is something to report.
+    /// Waits until there is something to report.
     pub async fn news(&self) {
         self.news.notified().await;
     }
@@ -282,8 +283,8 @@ impl IsolationChecker {
 /// Sorts findings by severity, and cuts the list to the length that the registry stores. Also returns whether the list
 /// was cut.
 ///
-/// Before the cut, each rule and tenant keeps at most [`ALIKE_MAX`] findings. The excess findings are replaced by a
-/// single finding that marks the omission.
+/// Before the cut, the findings are limited to [`ALIKE_MAX`] for each combination of rule and tenant. The excess
+/// findings are replaced by a single finding that marks the omission.
 fn most_severe(mut found: Vec<ObservedFinding>) -> (Vec<ObservedFinding>, bool) {
     found.sort();
     found.dedup_by(|a, b| (a.rule, &a.tenant, &a.subject) == (b.rule, &b.tenant, &b.subject));

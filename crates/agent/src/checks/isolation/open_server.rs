@@ -71,8 +71,8 @@ impl OpenServerCheck {
     }
 }
 
-/// The weaknesses that one response reveals.
-/// `None` means that the connection was closed, for example by a proxy that requires TLS.
+/// Returns the weaknesses that one response reveals. `response` is `None` if the connection was closed, for example by
+/// a proxy that requires TLS.
 fn judge(tls: bool, response: Option<HbaProbeResult>) -> Result<Vec<(&'static str, &'static str)>, Error> {
     let inconclusive = |why: &str| Err(Error::retry("INCONCLUSIVE", format!("F15: the server {why}")));
     match (tls, response) {

@@ -11,7 +11,7 @@ use reeve_domain::tenant::isolation::{NotChecked, ObservedFinding, not_checked_w
 
 use crate::hosting::Hosting;
 
-/// Checks everything that all databases share.
+/// Checks the parts of the server that all databases share.
 pub async fn check(
     hosting: &Hosting,
     allowed: &AllowedObjects,

@@ -14,8 +14,8 @@ use crate::external::sessions;
 use crate::records::RecordWriter;
 
 const DATABASES: &str = "SELECT datname::text, oid::bigint FROM pg_database WHERE datname = ANY ($1::name[])";
-/// The comment on a tenant's role `_a` that records a lost restore. It is kept apart from the tenant's [`Mark`], which
-/// other steps overwrite.
+/// A lost restore is recorded by setting this comment on the tenant's `_a` role. The record is kept apart from the
+/// tenant's [`Mark`], because other steps overwrite the mark.
 const RESTORE_LOST: &str = "reeve: the last restore was lost";
 const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
     WHERE rolname ~ '^t_[0-9a-f]{12}_a$' AND oid IN {our_roles} AND oid IN ( \
@@ -45,8 +45,8 @@ impl Admission {
         }
     }
 
-    /// Fails if a failover has undone the tenant's creation or restore. A move would hide that loss, and the tenant
-    /// would wrongly appear as ready.
+    /// Fails if a failover has undone the tenant's creation or restore. Moving the tenant to another group would hide
+    /// that loss, and the tenant would wrongly appear as ready.
     pub(crate) async fn check_movable(&self, tenant: &TenantId) -> Result<(), Error> {
         self.enforce().await?;
         self.loss_of(tenant).map_or(Ok(()), Err)
@@ -91,8 +91,8 @@ impl Admission {
         self.swapped_in.lock().clear();
     }
 
-    /// Closes the databases of tenants that have moved or were deleted. If left open, they would accept writes that
-    /// would then be lost.
+    /// Closes the databases of tenants that have moved or were deleted. If such a database stayed open, it would
+    /// accept writes, and those writes would be lost.
     pub(super) async fn close_departed(
         &self,
         list: &List,

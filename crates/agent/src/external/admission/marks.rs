@@ -1,5 +1,5 @@
-//! Reads and writes a tenant's mark, which records whether a step has opened or frozen the tenant. The mark is stored
-//! on the server, so that the next acting agent can read it.
+//! Reads and writes a tenant's mark. The mark records whether a step has put the tenant in service ("open") or closed
+//! it for a move ("frozen"). It is stored on the server, so that the next acting agent can read it.
 //!
 //! The mark is the comment on the tenant's migration role, and the tenant's own logins cannot change that comment.
 //! (The comment on the `_ddl` role is already used for the database's settings.)

@@ -54,8 +54,8 @@ pub(crate) struct Admission {
     kept_closed: Mutex<BTreeSet<TenantId>>,
     /// The tenants whose `CONNECT` could not be changed in the last round.
     failing: Mutex<BTreeSet<TenantId>>,
-    /// Frozen tenants whose database a round has found open. Their move must fail, because clients could have written
-    /// during the copy.
+    /// The tenants that are frozen for a move, but whose database was found open in a round. Such a move must fail,
+    /// because clients could have written to the database while it was being copied.
     reopened: Mutex<BTreeSet<TenantId>>,
     confirmed: AtomicU64,
     /// The OID of each database that this agent has swapped in for a restore. Cleared when another agent may act.
@@ -103,13 +103,14 @@ impl Admission {
         !self.list().allowlists.is_empty()
     }
 
-    /// The registry can wait for the list of a certain revision to take effect. Returns the latest such revision that
-    /// the server enforces.
+    /// The registry sometimes waits until the server enforces the list as of a certain revision (`awaited_revision`).
+    /// Returns the latest awaited revision that the server enforces.
     pub(super) fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
 
-    /// The tenants whose sessions must be ended, and whether the group is fenced, which blocks all tenants.
+    /// Returns the tenants whose sessions must be ended, and whether the group is fenced. In a fenced group, all
+    /// tenants are blocked.
     pub(super) fn blocked(&self) -> (Vec<String>, bool) {
         let (list, marks) = (self.list(), self.marks.lock());
         let frozen = marks.iter().filter(|(_, mark)| **mark == Mark::Frozen);

@@ -25,7 +25,8 @@ impl Admission {
         let _changing = self.changing.lock().await;
         let was_marked = self.mark(tenant, Some(Mark::Open)).await? == Some(Mark::Open);
         let is_open = wanted(&self.list(), tenant, Some(Mark::Open)).ok_or_else(not_listed)?;
-        // If a failover has lost the tenant, an undo must still succeed, so that the tenant can be restored or deleted.
+        // The database is missing if it was lost in a failover. An undo that reopens the tenant must still succeed,
+        // so that the tenant can then be restored or deleted.
         if !provision::exists(&self.server, tenant).await? {
             return Ok(Outcome::Done(Proof::of("CONNECT: the tenant has no database here")));
         }
@@ -47,7 +48,7 @@ impl Admission {
         admission::set(&self.server, tenant, false).await.map(drop)
     }
 
-    /// Closes the tenant for a move. Afterwards none of its logins has a session, or can open one.
+    /// Closes the tenant for a move. Ends all sessions of the tenant's logins, and prevents new sessions.
     pub(crate) async fn freeze(&self, tenant: &TenantId) -> StepResult {
         {
             let _changing = self.changing.lock().await;
@@ -81,8 +82,8 @@ impl Admission {
         }
     }
 
-    /// Returns the statements that give the database `incoming` the same `CONNECT` privileges as the tenant's current
-    /// one. Admission cannot change while the returned guard is held.
+    /// Returns the statements that copy the `CONNECT` privileges from the tenant's current database to the database
+    /// `incoming`. No database can be opened or closed while the returned guard is held.
     pub(crate) async fn hand_over(
         &self,
         tenant: &TenantId,

@@ -58,9 +58,9 @@ pub(super) fn refused(rpc: Rpc, refusal: &Refusal, state: &State) -> Status {
     }
 }
 
-/// Reports "tenant already exists" if a tenant is created twice. The state machine's refusal names only the first
-/// claim that is already taken. That claim is usually a domain of the existing tenant, but the slug is more helpful to
-/// the user.
+/// Reports "tenant already exists" if a tenant is created twice. The state machine's own refusal names only the first
+/// claim that is already taken, which is usually a domain name. An error that names the slug is more helpful to the
+/// user.
 pub(super) fn slug_first(refused: Status, state: &State, slug: &str) -> Status {
     let is_taken = error::info(&refused).reason == Reason::ClaimTaken;
     if !is_taken || !state.find_tenant(slug).is_ok_and(|tenant| tenant.slug.as_str() == slug) {
@@ -93,7 +93,7 @@ fn field_of(rpc: Rpc, refusal: &Refusal) -> Option<&'static str> {
     })
 }
 
-/// Explains for each group of a region why it cannot take a new database, and what to do about it.
+/// Explains why each group in a region cannot take a new database, and what the user can do.
 fn no_capacity_message(state: &State, region: &Name, class: Class) -> String {
     let class_name = class.as_str();
     // The refusal may be the stored response to an earlier attempt, and a group may have gained capacity since then.
@@ -169,8 +169,8 @@ pub(super) fn unreadable(status: Status) -> Status {
     }
 }
 
-/// Adds a reason to tonic's `Unimplemented` error. tonic leaves the message empty for an unknown method, and sets it
-/// for an unsupported compression. The metadata is kept, because it lists the accepted encodings.
+/// Adds a reason to tonic's `Unimplemented` error. If tonic's message is empty, the method is unknown. Otherwise the
+/// request used an unsupported compression. The metadata is kept, because it lists the accepted encodings.
 fn not_offered(status: &Status) -> Status {
     let message = match status.message() {
         "" => {

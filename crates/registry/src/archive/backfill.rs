@@ -10,7 +10,8 @@ use crate::NodeContext;
 use crate::node::peer_rpc::fetch_changes;
 use reeve_consensus::NodeRole;
 
-/// How often to look for gaps even without a notification. This retries the ranges that no peer could supply.
+/// How often to look for gaps, even if the archive signals no new gap. This periodic pass retries the ranges that no
+/// peer could supply earlier.
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Fills gaps until `stop` is cancelled.

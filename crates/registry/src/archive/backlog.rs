@@ -1,15 +1,15 @@
-//! Tracks writes whose audit index entries are still only in memory.
+//! Tracks the writes to the archive whose entries in the audit index are still only in memory.
 //!
-//! The store does not mark these writes durable until the index is on disk. After a crash, the writes are replayed from
-//! the log or fetched from a peer.
+//! The archive does not mark these writes durable until their index entries are on disk. After a crash, the writes are
+//! replayed from the Raft log or fetched from a peer.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::coverage::Coverage;
 
-/// How long a shard's index entries are kept in memory before they are written. If a crash loses the entries, their
-/// changes are replayed, which appends their blocks to the block file a second time.
+/// How long the index entries of an audit shard are kept in memory before they are written. If a crash loses the
+/// entries, the affected changes are replayed, and are appended to the block file a second time.
 pub(super) const GATHERING: Duration = Duration::from_secs(2);
 /// The maximum number of index entries in memory. An entry takes about 50 bytes, or 300 if its shard has no other
 /// pending entry.
@@ -20,7 +20,8 @@ pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
     /// The shards that got their first pending entry from this write. A shard that already had pending entries is
-    /// listed by an earlier write. All of that shard's entries go to disk when the earlier write is handled.
+    /// omitted, because an earlier `PendingWrite` lists it. Storing that earlier write stores all of the shard's
+    /// entries, including the later ones.
     pub shards: Vec<String>,
     /// The revisions that the archive holds after this write. This coverage is stored only after the entries of
     /// `shards` are written.

@@ -1,4 +1,4 @@
-//! Packs consecutive revisions into blocks, so that the store holds fewer, larger values.
+//! Packs the changes of consecutive revisions into blocks, so that the archive holds fewer, larger values.
 
 use reeve_codec::archive as codec;
 

@@ -1,5 +1,5 @@
-//! The append-only file of blocks. Each block is written once, and the store records the block's extent (its offset
-//! and length).
+//! The append-only file that holds the archive's blocks of changes. Each block is written once. `Store` then records
+//! the block's extent (its offset and length) in the sled database.
 //!
 //! ```text
 //! append ─► write at the end ─► fdatasync ─► return the extent for the store to record

@@ -17,8 +17,9 @@ const BLOCKS_AT_ONCE: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub struct CheckCursor {
     next: u64,
-    /// The sequence number and chain hash of the last record checked in each shard. A gap clears the map. The map has
-    /// an entry for every tenant and is cloned in each step, so cloning it must be cheap.
+    /// The sequence number and chain hash of the last record checked in each audit shard. The check clears the map
+    /// when it reaches a gap. The map has an entry for every tenant and is cloned in each step, so cloning must be
+    /// cheap.
     chains: OrdMap<String, (u64, Hash)>,
     pub bytes: u64,
     pub is_done: bool,

@@ -1,4 +1,4 @@
-//! The archive's errors.
+//! The archive's errors. "The store" here means `Store`, the sled database and block file that hold the archive.
 
 use std::io;
 
@@ -40,14 +40,14 @@ pub enum ArchiveError {
     /// The archive has an obsolete layout.
     #[error("archive has an older layout ({0})")]
     Earlier(u32),
-    /// A newer release wrote the archive. It is left untouched, so that release can still open it.
+    /// A newer release wrote the archive. The archive is left untouched, so that the newer release can still open it.
     #[error("archive was written by a newer release")]
     Later(#[source] io::Error),
     /// A value could not be encrypted or encoded.
     #[error("archive cannot encrypt a value: {0}")]
     Seal(String),
-    /// A lookup found nothing, but the first check since startup has not finished. The item may exist, and have been
-    /// lost on this node.
+    /// A lookup found nothing, but the first integrity check since startup has not finished. So the item may exist,
+    /// and this node may have lost its copy.
     #[error(
         "this node has not finished checking its archive since it started; try another node, or retry later"
     )]
@@ -100,7 +100,7 @@ impl ArchiveError {
         }
     }
 
-    /// Whether an open store has failed beyond recovery, for a reason other than an I/O error.
+    /// Whether the store is beyond repair, because sled panicked or returned an error other than an I/O error.
     pub(super) fn is_broken_store(&self) -> bool {
         match self {
             ArchiveError::Store(error) => !matches!(error, sled::Error::Io(_)),

@@ -54,7 +54,7 @@ impl Gaps {
         }
     }
 
-    /// Removes the revisions `from..=to`. A gap that overlaps them only partly is trimmed or split.
+    /// Removes the revisions `from..=to`. A gap that extends beyond this range is trimmed or split.
     pub(super) fn remove(&mut self, from: u64, to: u64) {
         let touched: Vec<(u64, u64)> =
             self.0.range(..=to).filter(|(_, end)| **end >= from).map(|(begin, end)| (*begin, *end)).collect();

@@ -6,6 +6,7 @@
 //! ```
 //! A tenant's records come in bursts: onboarding writes about nine within seconds. Collecting their entries in memory
 //! turns such a burst into one write to sled.
+//!
 //! The index is neither encrypted nor trusted: readers verify the shard and sequence of each record they find.
 
 use std::collections::{BTreeMap, HashMap};
@@ -100,7 +101,7 @@ impl AuditIndex {
         Ok(single.and_then(|revision| get(&revision, 0)))
     }
 
-    /// Deletes a record's entry, or its whole page, to simulate sled losing it silently.
+    /// Simulates silent data loss in sled by deleting a record's entry. If the entry is in a page, deletes the page.
     #[cfg(test)]
     pub(super) fn lose(&self, shard: &str, sequence: u64) {
         let single = self.singles.remove(key(shard, sequence)).unwrap();

@@ -1,4 +1,4 @@
-//! Finds which of the store's files is damaged, because sled's errors do not always name it.
+//! Finds out which of the archive's files is damaged, because sled's errors do not always name the file.
 
 use std::fs;
 use std::io;
@@ -21,8 +21,8 @@ pub(super) fn damage_location(dir: &Path, offset: Option<u64>) -> String {
     }
 }
 
-/// Names the damaged sled file. That is the config file or a snapshot file if its checksum is wrong, and otherwise
-/// sled's main file.
+/// Names the damaged sled file. If the config file or a snapshot file has a wrong checksum, names that file. Otherwise
+/// names sled's main file.
 pub(super) fn odd_file(dir: &Path) -> String {
     let inside = dir.join("sled");
     match first_odd(&inside) {

@@ -5,11 +5,15 @@
 //! api ───► records, operation, events ◄──────────┘ ▲
 //!                                       gaps ──────┴── backfill (from peers, in the background)
 //! ```
-//! Everything here is derived from the log, so the store never holds the only copy of an acknowledged change. A
-//! missing range is recorded as a gap and fetched from a peer. A read across a gap fails. To find gaps that were not
-//! recorded, `check` reads the whole archive. It runs after the archive is opened, and then periodically.
+//! "The store" is the archive's storage on this node: a sled database and a file of blocks. Everything in the store is
+//! derived from the Raft log, so the store never holds the only copy of an acknowledged change.
 //!
-//! Opening the store reads everything written since it was last opened, so a large store is opened in the background.
+//! A missing range of revisions is recorded as a gap and fetched from a peer. A read across a gap fails. To find gaps
+//! that were not recorded, `check` reads the whole archive. The check runs after the archive is opened, and then
+//! periodically.
+//!
+//! On opening, the store reads everything that was written since the previous opening. That can be slow, so a large
+//! store is opened in the background.
 
 pub mod backfill;
 mod backlog;
@@ -89,8 +93,8 @@ struct Shared {
     reaching: AtomicU64,
     /// The highest cluster version passed to `reach`.
     version: AtomicU32,
-    /// Returns the published State. That State has the last sequence number of each audit shard, which determines the
-    /// records that the archive must hold.
+    /// Returns the published State. That State has the last sequence number of each audit shard. The archive must hold
+    /// every record up to that number.
     heads: RwLock<Option<StateSource>>,
     missing: Notify,
     /// Notified when a read finds damage, or a gap that was not recorded.
@@ -212,8 +216,8 @@ impl Archive {
         self.shared.opened.cancelled().await;
     }
 
-    /// Sets the source of the published State. After this call, the archive must hold every revision up to that
-    /// State's revision, and any that it lacks count as a gap.
+    /// Sets the function that returns the published State. After this call, the archive must hold every revision up to
+    /// that State's revision. Any missing revision counts as a gap.
     pub fn follow(&self, state: impl Fn() -> Arc<State> + Send + Sync + 'static) -> Result<(), ArchiveError> {
         let now = state();
         *self.shared.heads.write() = Some(Box::new(state));
@@ -272,8 +276,8 @@ impl Archive {
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
         // Check for gaps both before and after the lookup. The lookup may miss an operation that is in a gap, and the
-        // gap may be filled just afterwards. The later check alone would then report that the operation does not
-        // exist.
+        // gap may be filled just afterwards. With only the second check, this function would then wrongly report that
+        // the operation does not exist.
         let (is_behind, was_whole) = (self.is_behind(), self.whole());
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
@@ -332,8 +336,9 @@ impl Archive {
         self.settle().is_ok() && self.seems_whole()
     }
 
-    /// Like `is_whole`, but does not wait for pending writes. It must never return true before the fetched changes are
-    /// on disk, because the peer that supplied them may then be removed from the cluster.
+    /// Like `is_whole`, but does not wait for pending writes. Once this function returns true, the peer that supplied
+    /// the fetched changes may be removed from the cluster. So it must never return true before those changes are on
+    /// disk.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
@@ -399,7 +404,8 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)
     }
 
-    /// Runs a query. If the store breaks, asks the writer to replace it. If the query finds damage, requests a check.
+    /// Runs a query. If the store turns out to be broken, asks the writer thread to replace the store. If the query
+    /// finds a damaged value, requests a check.
     fn read<T>(&self, query: impl FnOnce(&Store) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         let store = self.shared.store()?;
         let result = open::guarded(|| query(&store));

@@ -1,5 +1,6 @@
-//! Opens the store. If the store panics, is inconsistent or has lost flushed revisions, it is quarantined: its folder
-//! is set aside, and an empty store replaces it. Such a store is never repaired.
+//! Opens the archive's `Store`, which consists of a sled database and a file of blocks. If the store panics, is
+//! inconsistent or has lost flushed revisions, it is quarantined: its folder is renamed, and an empty store takes its
+//! place. A quarantined store is never repaired.
 
 use std::fs;
 use std::io;
@@ -17,7 +18,7 @@ use super::locate_damage::{damage_location, odd_file};
 use super::store::{Cipher, Store};
 use reeve_consensus::damage::{DamageList, DataDirPart, chain};
 
-/// How many quarantined archives are kept for inspection. Older ones are deleted, or they would fill the disk.
+/// How many quarantined archives are kept for inspection. Older ones are deleted so that they do not fill the disk.
 const ASIDE_MAX: usize = 2;
 
 /// Opens the archive. If it cannot be trusted, sets it aside for inspection and creates an empty one.

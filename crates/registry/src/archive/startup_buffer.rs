@@ -1,4 +1,4 @@
-//! Buffers the writes that arrive before the store is open.
+//! Buffers the writes that arrive before the archive's `Store` (its database on disk) is open.
 
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::thread;

@@ -1,6 +1,7 @@
-//! The durable watermark: the revision up to which everything has been flushed to disk.
+//! The durable watermark: the revision up to which the archive has been flushed to disk.
 //!
-//! The watermark is kept outside the store, so that the node can detect when the store has lost its newest revisions.
+//! The watermark has its own file, separate from the archive's sled database. If that database loses its newest
+//! revisions, the node detects the loss by comparing the database's last revision with the watermark.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,9 +19,9 @@ fn path(dir: &Path) -> PathBuf {
 
 /// Replaces the watermark's file with a folder of the same name, so that older releases refuse to open the archive.
 ///
-/// A release that predates the block file understands neither extents nor the newer layout. It would treat them as
-/// damage and set the archive aside. But such a release cannot read a folder as the watermark, so it stops without
-/// changing anything.
+/// A release that predates the block file cannot read the newer storage format. It would mistake that format for
+/// damage and quarantine the archive. With a folder in place of the file, such a release fails to read the watermark,
+/// and stops without changing anything.
 pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     let own = dir.join(NAME);
     if !own.is_dir() {

@@ -1,4 +1,5 @@
-//! The only thread that writes to the archive's store. It writes changes in the order of the Raft log.
+//! The only thread that writes to the archive's `Store` (its database on disk). The thread writes changes in the order
+//! of the Raft log.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::{ArchiveError, Change, Shared};
 use reeve_consensus::damage::{DataDirPart, chain};
 use reeve_consensus::mutant::Mutant;
 
-/// The most changes to collect for one write.
+/// The maximum number of changes to collect for one write.
 const BATCH_MAX: usize = 512;
 /// How long the thread waits for more changes, so that a batch fills complete blocks. The wait ends early if a reader
 /// needs the pending changes. Queuing another write does not wake the thread, so a write costs the state machine
@@ -32,8 +33,8 @@ pub(super) const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) enum Job {
     Write(Vec<Change>),
-    /// Records as gaps any revisions that the store lacks. Carries the State's revision, and the ranges of revisions
-    /// that restores skipped.
+    /// Extends the store up to the given revision, and records any missing revisions as gaps. The second field lists
+    /// the ranges of revisions that a restore skipped. Those ranges are not gaps.
     Reach(Revision, Vec<(u64, u64)>),
     Flush(SyncSender<Result<(), ArchiveError>>),
     Settle(SyncSender<()>),
@@ -46,7 +47,7 @@ pub(super) enum Job {
 /// Sends jobs to the writer thread.
 pub(super) struct JobSender {
     queue: SyncSender<Job>,
-    // This field must be declared after `queue`, so that it is dropped after `queue`. Dropping it wakes the thread,
+    // `bell` must be declared after `queue`, so that `queue` is dropped first. Dropping `bell` then wakes the thread,
     // which sees the closed queue and exits.
     bell: Unparker,
 }
@@ -106,8 +107,9 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Opens the store, then runs the jobs that arrived meanwhile. Until the store is open, jobs are moved to a
-    /// buffer. A full queue would block the state machine, and a voter must keep applying entries.
+    /// Opens the store, then runs the jobs that arrived meanwhile. Until the store is open, jobs are moved from the
+    /// queue to a buffer. Otherwise the queue would fill up and block the state machine, which must keep applying Raft
+    /// entries.
     pub(super) fn open(mut self) -> Result<Worker, ArchiveError> {
         let (mut early, shared) = (StartupBuffer::default(), &self.shared);
         // Let the State load first. Clients are waiting for the State, and opening the store would compete with it for
@@ -153,8 +155,8 @@ impl Worker {
         self.on_store(|store| store.write_down(|_| true)).unwrap_or_else(log_failure);
     }
 
-    /// The store's disk failure, if any. A full disk does not count: reads continue, and the next flush reports the
-    /// error.
+    /// The store's disk failure, if any. A full disk does not count as a failure here. With a full disk, reads still
+    /// work, and the next flush reports the error.
     fn failure(&self) -> Option<ArchiveError> {
         let failure = self.shared.store().ok()?.check_sound().err();
         failure.filter(|failure| !matches!(failure, ArchiveError::Failed(cause) if files::is_full(cause)))
@@ -230,8 +232,8 @@ impl Worker {
                 written.unwrap_or_else(log_failure);
                 // Record the gaps even if the write failed. Otherwise the archive would report that it is complete.
                 self.on_store(|store| store.reach(revision.0, &leaps)).unwrap_or_else(log_failure);
-                // Decrement `reaching` first. A reader waits until `written` has caught up, and then expects
-                // `reaching` to be up to date.
+                // Decrement `reaching` before incrementing `written`. A reader waits until `written` reaches
+                // `queued`, and then expects `reaching` to be up to date.
                 self.shared.reaching.fetch_sub(1, Ordering::SeqCst);
                 self.shared.written.fetch_add(1, Ordering::SeqCst);
             }
@@ -292,7 +294,8 @@ impl Worker {
             .found(DataDirPart::Archive, format!("{location}: {cause}; it is set aside and fetched again"));
         set_aside(&self.shared.dir)?;
         let store = open(&self.shared.dir, &self.shared.cipher)?;
-        // Continue if this fails: the new store keeps its gaps in memory, and the broken store must not stay in use.
+        // Continue even if the gaps cannot be written to disk. The new store still has them in memory, and the broken
+        // store must not stay in use.
         store.reach(before.last(), &before.leaps()).unwrap_or_else(log_failure);
         self.shared.store.get().ok_or(ArchiveError::Opening)?.store(Arc::new(store));
         Ok(())

@@ -1,5 +1,7 @@
-//! Appends the segments of members' audit logs to the audit store, on the leader. Each segment becomes one entry of its
-//! member's chain. The last entry of each chain, its head, is committed to the State.
+//! Appends audit segments to the audit store. This code runs on the leader.
+//!
+//! A segment is a signed batch of audit records from one group member. Each segment becomes one entry in that member's
+//! hash chain. The last entry of a chain is called its head, and is committed to the State.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,10 +26,11 @@ const EVERY: Duration = Duration::from_secs(2);
 /// How often heads are committed. The interval is long, because each commit adds a record to the registry's audit log.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
-/// The search for a head skips entries that the registry did not write. It skips at most this many.
+/// The search for a chain's head skips entries that the registry did not write. This is the maximum number of entries
+/// to skip.
 const FOREIGN_MAX: usize = 64;
 
-/// The stores that hold the entries of one region's members.
+/// The audit stores that hold the chains of one region's members.
 pub(super) struct Stores {
     current: AuditStore,
     /// The stores that were used before, and are still registered.
@@ -80,8 +83,8 @@ impl Stores {
         Ok(Stores { current, former })
     }
 
-    /// Reads an object. Ignores errors from former stores, because the loss of a former store must not block new
-    /// records.
+    /// Reads an object. Ignores errors from the stores in `former`, because new records must still be stored if one of
+    /// those stores is lost.
     async fn get(&self, name: &str) -> Result<Found, String> {
         let mut found = self.current.get(name).await?;
         for store in self.former.iter().flatten() {
@@ -146,8 +149,8 @@ pub(super) async fn append(
                 propose(node, Order::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
-            // After an error, forget the cached head, because the entry may exist. The write may have succeeded
-            // despite the error, or a former leader may have written the entry.
+            // After an error, forget the cached head, because the new entry may exist in the store anyway. The write
+            // may have succeeded despite the error, or a former leader may have written that entry.
             head = written.inspect_err(|_| memory(node).member(member).head = None)?;
         }
         memory(node).member(member).note_stored(segment, head.clone());
@@ -241,7 +244,7 @@ pub(super) fn heads(node: &NodeContext) -> OrdMap<Name, MemberHead> {
     heads
 }
 
-/// Commits the heads that have advanced, if any have.
+/// Commits the heads that have advanced since the last commit.
 pub(crate) async fn commit_heads(node: &NodeContext) -> Result<(), String> {
     let committed = node.consensus.published().state.audit_store.members.clone();
     let all = heads(node).into_iter();
@@ -261,7 +264,7 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
         loop {
             sleep(EVERY).await;
             if !node.consensus.is_leader() {
-                // Calling `memory` frees the data that this node kept while it was the leader.
+                // `memory` resets its data in a new term, so this call frees what this node kept as the leader.
                 drop(memory(&node));
                 continue;
             }

@@ -24,7 +24,8 @@ use crate::{NodeContext, controllers};
 
 const EVERY: Duration = Duration::from_secs(1);
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
-/// The most events from each log in one batch. A segment is never split, so a batch can exceed this.
+/// The maximum number of events that one batch takes from each log. A batch can exceed this limit, because a member's
+/// segment of records is never split.
 const BATCH: usize = 1_000;
 /// How long a batch waits for the audit store. A slow store must not delay the registry's own records.
 const STORE_TIME: Duration = Duration::from_secs(10);
@@ -33,10 +34,11 @@ const STORE_TIME: Duration = Duration::from_secs(10);
 struct Progress {
     position: Position,
     committed: Instant,
-    /// Whether the position needs a commit. Forwarding only `audit.*` records does not set this flag, because each
-    /// commit of the position creates another such record.
+    /// Whether the position needs a commit. A batch that contains only `audit.*` records does not set this flag. Each
+    /// commit creates another `audit.*` record, so the commits would otherwise never end.
     is_dirty: bool,
-    /// The member that the last batch ended with. The next batch starts after it, so that no member is starved.
+    /// The member that was read last in the previous batch. The next batch starts with the following member, so that
+    /// no member is starved.
     last_member: Option<Name>,
 }
 
@@ -120,7 +122,7 @@ async fn round(node: &NodeContext, receiver: &Receiver, progress: &mut Progress)
 }
 
 /// Reads the members' entries that come after `next`, adds their events to `events`, and advances `next`. Cancelling
-/// this future is safe, because both are updated together after each entry.
+/// this future is safe, because `events` and `next` are updated together after each entry.
 async fn read_members(
     node: &NodeContext,
     next: &mut Position,

@@ -1,4 +1,5 @@
-//! Receives a member's report and segments on the leader, and acknowledges the segments that are stored.
+//! Runs on the leader. Receives a group member's status report and segments (signed batches of audit records), and
+//! acknowledges the segments that have reached the audit store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::segment::Segment;
 use super::{chain, memory};
 use crate::{NodeContext, controllers};
 
-/// How long a call waits for the store. Writing continues afterwards, and the next call gets the acknowledgement.
+/// How long a call waits for the audit store. A slower write continues in the background, and is acknowledged in the
+/// member's next call.
 const STORE_WAIT: Duration = Duration::from_secs(2);
 const SEGMENTS_MAX: usize = 64;
 const PROBLEMS_MAX: usize = 8;

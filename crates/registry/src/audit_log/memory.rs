@@ -1,5 +1,5 @@
-//! The data that the leader keeps in memory for one term: each member's report, the head of its audit chain, and its
-//! segments that are not stored yet.
+//! The audit data that the leader keeps in memory for one Raft term. For each group member, it keeps the latest
+//! report, the head (last entry) of the audit chain, and the segments that are not in the audit store yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::segment::Segment;
 /// The limit on the total size of all waiting segments. Each member gets an equal share. If a member exceeds its
 /// share, its oldest segments are dropped from memory.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// How many recent segment hashes are kept. It must exceed the number of segments in one request.
+/// How many hashes of recently stored segments are kept. This number must exceed the number of segments in one request.
 const RECENT_MAX: usize = 128;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct Memory {
 pub(super) struct Member {
     /// Held while the member's segments are written, or its head is looked up.
     pub writing: Arc<tokio::sync::Mutex<()>>,
-    /// `None` until it has been read from the store.
+    /// The last entry of the member's chain. `None` until it has been read from the audit store.
     pub head: Option<MemberHead>,
     /// The hashes of the segments that were most recently written to the store or found there.
     recent: VecDeque<Hash>,

@@ -1,5 +1,5 @@
-//! Stores the audit records that members send. Also searches and forwards these records, together with the registry's
-//! own audit records.
+//! Stores the PostgreSQL audit records that group members send. Also searches and forwards these records, together
+//! with the registry's own audit records.
 //!
 //! ```text
 //! agent ─► intake (verify) ─► memory (waiting) ─► chain (append) ─► store ─► forward ─► SIEM
@@ -47,7 +47,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// The audit log does its work on the runtime that calls this.
+    /// Creates the handle. The audit log will do its work on the caller's tokio runtime.
     pub fn new(settings: Audit) -> AuditLog {
         AuditLog { settings: Arc::new(settings), runtime: Handle::current(), memory: Arc::default() }
     }

@@ -15,12 +15,12 @@ use super::segment;
 use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
-/// A lost checkpoint is recorded and alerted like a break in a member's chain. This name takes the place of the
-/// member's name.
+/// A lost checkpoint is recorded, and raises an alert, in the same way as a break in a member's audit chain. The
+/// record and the alert use this name in place of a member's name.
 const CHECKPOINTS: &str = reeve_domain::monitoring::alert::STORED_CHECKPOINTS;
-/// How long a lost checkpoint is reported. A break in a member's chain is reported for equally long.
+/// How long the loss of a checkpoint stays reported. The same duration applies to a break in a member's chain.
 const REPORT_FOR_MS: u64 = 3_600_000;
-/// How many parts of a segment are checked at most. A segment may have one part for each tenant.
+/// The maximum number of parts to check in a segment. A segment can have many parts, up to one for each tenant.
 const PARTS_MAX: usize = 4;
 
 /// Why an object was not found intact.
@@ -39,11 +39,11 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Opens the given stores. If an object is not found in them but may be in another store, it is reported as
-    /// `Fault::NotChecked`.
+    /// Opens the given stores. A later check returns `Fault::NotChecked` for an object that is missing from these
+    /// stores but could be in a store that was not opened.
     pub(crate) async fn open(node: &NodeContext, state: &State, stores: Vec<UsedStore>) -> Probe {
         let (node, all) = (node.clone(), state.clone());
-        // Opening a folder blocks while its mount hangs.
+        // Use a blocking thread, because opening a store's folder blocks if the file system hangs.
         let opened = tokio::task::spawn_blocking(move || {
             let open = |used: &UsedStore| (used.url.clone(), store::open_used(&node, &all, used));
             stores.iter().map(open).collect()
@@ -88,7 +88,7 @@ impl Probe {
         }
     }
 
-    /// Reads a member's last committed entry, and its first parts.
+    /// Checks that a member's last committed entry is intact, along with the first few parts of its segment.
     pub(crate) async fn last_segment(&self, member: &Name, head: &MemberHead) -> Result<(), Fault> {
         let found = self.entry_and_parts(member, head).await;
         if matches!(found, Err(Fault::Lost(_))) && self.has_expired(member, head).await? {
@@ -189,7 +189,7 @@ pub(crate) async fn record_lost_checkpoint(node: &NodeContext) -> Result<(), Str
     super::propose(node, Order::Break { member, detail }).await
 }
 
-/// The checkpoint that was found lost within the last hour.
+/// Describes the loss of a checkpoint, if a loss was detected within the last hour.
 pub(crate) fn recent_loss(state: &State, now: Stamp) -> Option<String> {
     let recent = last_loss(state).filter(|loss| now.millis_since(loss.at) < REPORT_FOR_MS);
     recent.map(|loss| loss.detail.clone())

@@ -21,8 +21,8 @@ use crate::config::{Forward, ForwardFormat, Receiver};
 /// The timeout of each step of a delivery.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const WRITE_BYTES: usize = 64 << 10;
-/// How long to wait after writing, to see whether the receiver closes the connection first. A proxy without a backend
-/// accepts a connection, then closes it within this time.
+/// How long to wait after writing, before closing the connection. If the receiver closes the connection during this
+/// wait, the delivery has failed. For example, a proxy without a backend accepts a connection and then closes it.
 const EARLY_CLOSE: Duration = Duration::from_millis(250);
 /// The syslog facility "log audit".
 const FACILITY: u8 = 13;

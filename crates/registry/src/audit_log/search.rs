@@ -1,4 +1,5 @@
-//! Reads the three sources of a search: the leader's waiting segments, the audit store and the registry's archive.
+//! Searches the three sources of audit records: the members' segments that are still in the leader's memory, the audit
+//! store, and the registry's archive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use super::{memory, segment};
 use crate::NodeContext;
 use crate::archive::{Archive, ArchiveError};
 
-/// How long one source is searched for a page. The page then ends early, and the next page continues from there.
+/// The time limit for searching one source for one page of results. When the limit expires, the page ends early, and
+/// the next page continues from that point.
 const SOURCE_TIME: Duration = Duration::from_secs(1);
-/// The timeout for listing a store's folders, of which there is one for each day. After the timeout, the store counts
-/// as down.
+/// The timeout for listing an audit store's folders (one for each day). After the timeout, the store counts as down.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
 const PARALLEL_READS: usize = 32;
 /// How many of the registry's records are read at once.
@@ -27,7 +28,7 @@ const CHUNK: u64 = 256;
 /// Whether the caller may see a tenant's records. `None` means records that belong to no tenant.
 pub(crate) type Sees<'a> = &'a (dyn Fn(Option<&TenantId>) -> bool + Sync);
 
-/// Whether a part belongs to one of the tenants to search. An empty list means all tenants.
+/// Whether this part of a segment belongs to one of `tenants`. An empty list means all tenants.
 fn is_wanted(tenants: &[TenantId], name: &PartName) -> bool {
     tenants.is_empty() || name.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant))
 }
@@ -149,8 +150,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Whether the page can end, given that all events at or after `time` were read. If `is_first` is set, the time
-    /// limit is ignored, so that every page makes progress.
+    /// Whether the scan can stop for this page. The caller has already read all events at or after `time`. If
+    /// `is_first` is set, the `SOURCE_TIME` limit is ignored, so that every page makes progress.
     fn is_done(&self, hits: &mut Hits, time: Stamp, is_first: bool) -> bool {
         let key = start_of(time);
         !hits.wants_below(&key) || (!is_first && Instant::now() >= self.pause && hits.stop_at(key))
@@ -195,7 +196,8 @@ impl Scan<'_> {
     }
 }
 
-/// The registry's records of one shard, or of all shards in revision order. Timestamps never decrease.
+/// The registry's own audit records, either for one shard or for all shards in revision order. Along the chain,
+/// timestamps never decrease.
 #[derive(Clone)]
 pub(crate) struct Chain {
     archive: Archive,

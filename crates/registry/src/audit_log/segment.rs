@@ -1,4 +1,5 @@
-//! A verified segment, the objects that it is stored as, and the events in them.
+//! A segment is a signed batch of audit records from one group member, divided into parts by tenant. This module names
+//! the objects that hold the parts in the audit store, and converts their records to events.
 
 use prost::Message;
 use reeve_convert::audit_event::stamp;
@@ -26,8 +27,9 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Splits a segment into its parts. If the member may not report on a part's tenant, the part is stored without a
-    /// tenant, as a record of the server. Refusing the part would lose its records, and block all later segments.
+    /// Splits a segment into its parts. If the member is not allowed to report on a part's tenant, the part is still
+    /// stored, but is attributed to the server instead of the tenant. Refusing the part would lose its records and
+    /// block all later segments.
     pub(super) fn new(
         state: &State,
         member: &Name,

@@ -1,4 +1,5 @@
-//! Opens the audit store, and reads and writes its objects. Their names are in `reeve_domain::audit::store::layout`.
+//! Opens the audit store, and reads and writes its objects. `reeve_domain::audit::store::layout` defines the objects'
+//! names.
 
 use std::time::{Duration, SystemTime};
 
@@ -79,7 +80,8 @@ async fn open_to_write(
     match regional::all(state).iter().any(|known| known.url == chosen.url) {
         true => store.check_mounted(layout::MARKER)?,
         false => {
-            // Until the marker is written, the agents' data is the only sign that the store is mounted.
+            // This store has no marker file yet. So the only sign that it is mounted is a folder that agents have
+            // written to.
             if let Some(folder) = stores::agents_folder(state, &chosen.name) {
                 store.check_mounted(folder)?;
             }

@@ -24,7 +24,8 @@ pub(crate) fn parse(text: &str, now: Stamp) -> Result<(Stamp, Stamp), &'static s
             let date: Date = date.parse().map_err(|_| FORMS)?;
             return in_utc(date.into()).map(day);
         }
-        // Refuse a time zone in brackets, because it would be silently ignored if no offset came with it.
+        // Refuse a time zone in brackets, such as `[CET]`. Unless the time also had an offset, the parser would
+        // silently ignore the zone.
         time if time.contains(':') && !time.contains('[') => {
             let (date, clock) = time.trim_end_matches(" utc").split_once(['t', ' ']).ok_or(FORMS)?;
             // In a URL, the plus sign of an offset arrives as a space.

@@ -17,8 +17,8 @@ use tracing::info;
 use super::store::{self, AuditStore};
 use crate::{NodeContext, controllers};
 
-/// Verifies every store, and records the result. The caller must make sure that no expired records are removed
-/// meanwhile.
+/// Verifies every audit store, and records the result. The caller must prevent the removal of expired records while
+/// this runs.
 pub(crate) async fn run(node: &NodeContext, stop: &CancellationToken) -> Result<(), String> {
     let (own, stop, term) = (node.clone(), stop.clone(), node.consensus.term());
     // Checking signatures and hashes is slow, so it must not run on a thread that serves requests.
@@ -91,8 +91,8 @@ async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(A
     Ok((opened, lock))
 }
 
-/// Lists the problems. A store that has lost everything after some checkpoint still passes verification, so this also
-/// compares the store's newest checkpoint with the last checkpoint in the State.
+/// Lists the problems found. Verification alone does not detect that a store has lost everything after some
+/// checkpoint. So this function also compares the store's newest checkpoint with the last checkpoint in the State.
 fn details(state: &State, report: Report) -> Vec<String> {
     let newest = report.newest.map(|newest| (newest.checkpoint.number, newest.hash));
     let lost = state.checkpoints.last.as_ref().filter(|last| {

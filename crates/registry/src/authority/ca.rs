@@ -23,7 +23,7 @@ pub enum Error {
 }
 
 impl Authority {
-    /// How often programs check whether they must renew their certificates.
+    /// How often nodes, agents and clients check whether they must renew their certificates.
     pub fn check_interval(&self) -> Duration {
         Duration::from_millis(self.access.ca_check_interval_ms)
     }
@@ -67,8 +67,8 @@ impl Authority {
     }
 }
 
-/// When the issuing CA is due for renewal: at half of its lifetime. `None` if the root's key is not stored, or if the
-/// issuing CA lasts as long as the root.
+/// Returns the time when the issuing CA is due for renewal, which is halfway through its lifetime. Returns `None` if
+/// the root CA's key is not stored, or if the issuing CA is valid until the root expires.
 pub fn renewal_time(state: &State) -> Option<SystemTime> {
     state.ca.root_key.as_ref()?;
     let chain = bundle::certificates(&state.cluster.issuing_chain_pem);

@@ -1,8 +1,8 @@
 //! Generates and encrypts secrets, and signs certificates.
 //!
-//! Any node can encrypt and decrypt with the cluster's root key. Only the leader signs certificates. It decrypts the
-//! issuing key for each signature, then wipes the key from memory. The root CA's key is decrypted only to sign an
-//! issuing CA.
+//! Any node can encrypt and decrypt secrets with the cluster's root key, which is not the root CA's key. Only the
+//! leader signs certificates. It decrypts the issuing CA's key for each signature, then wipes that key from memory.
+//! The root CA's key is decrypted only to sign an issuing CA.
 
 pub mod ca;
 pub mod credential;
@@ -82,7 +82,7 @@ impl Authority {
         self.root.open(sealed, aad)
     }
 
-    /// 256 random bits as 43 characters that need no quoting anywhere.
+    /// Generates a password: 256 random bits, encoded as 43 characters that never need quoting.
     pub fn new_password(&self) -> Result<Zeroizing<String>, keys::Error> {
         let key = new_key()?;
         Ok(Zeroizing::new(URL_SAFE_NO_PAD.encode(key.as_slice())))

@@ -1,6 +1,7 @@
-//! Encrypts the personal fields of audit records with the shard's audit key, before they are proposed.
+//! Encrypts the personal fields of an audit record before the record is proposed to Raft. Each shard of the audit log
+//! (one per tenant, and one for the fleet) has its own key.
 //!
-//! Destroying the key makes those fields unreadable, and leaves the audit hash chain intact.
+//! Destroying a shard's key makes its personal fields unreadable, but leaves the audit hash chain intact.
 
 use std::net::SocketAddr;
 

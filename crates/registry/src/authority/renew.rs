@@ -90,8 +90,9 @@ fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     half.max(earliest).duration_since(now).unwrap_or_default()
 }
 
-/// Waits, then asks the API whether the CA has changed. If the CA is unchanged, the call also confirms that this node
-/// uses the current CA. A CA rotation waits for this confirmation.
+/// Waits for `pause`, then asks the API whether this node must renew its certificate because the CA has changed. If no
+/// renewal is needed, the call also confirms to the registry that this node uses the current CA. A CA rotation waits
+/// for this confirmation.
 async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
     tokio::time::sleep(pause).await;
     let check = async {
@@ -121,8 +122,9 @@ async fn renew(credentials: &Credentials, identity: &Identity, node: u64, api: &
     let trusted = std::fs::read_to_string(&identity.ca)?;
     let roots = bundle::updated(&trusted, &chain);
     let renewed = Credentials::from_pem(&chain, &request.key_pem, &roots)?;
-    // Save the new roots before using them. Once they are in use, the next check confirms them to the CA rotation,
-    // and the node must not confirm roots that it could not save.
+    // Save the new root certificates before using them. Once they are in use, the next `check_after` call reports
+    // that this node trusts them, and a CA rotation relies on that report. The node must not report roots that it
+    // could not save.
     if roots != trusted {
         files::write(&identity.ca, roots.as_bytes())?;
     }

@@ -93,9 +93,9 @@ pub(super) fn issue(
     );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
-    // The registry refuses a certificate that is dated before its principal's last enrollment. The node that recorded
-    // the enrollment may have a clock that is ahead of this node's, so date the certificate no earlier than the
-    // enrollment.
+    // The registry refuses a certificate that is dated before its principal's last enrollment. Another node may have
+    // recorded that enrollment, and its clock may be ahead of this node's clock. So date the certificate no earlier
+    // than the enrollment.
     let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);

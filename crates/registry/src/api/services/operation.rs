@@ -29,7 +29,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often a watch rereads its operation. Events alone are not enough: the reason why an operation is waiting can
 /// change without an event, for example when an agent stops responding.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The most updates queued for one watcher. A slower watcher misses some intermediate states.
+/// The maximum number of updates queued for one watcher. While its queue is full, a watcher misses intermediate states.
 const WATCH_QUEUE: usize = 16;
 
 #[derive(Clone)]
@@ -205,7 +205,7 @@ impl OperationService for OperationHandler {
 }
 
 impl OperationHandler {
-    /// Changes an operation, or does a dry run, and returns the resulting operation.
+    /// Changes an operation and returns the result. With `validate_only`, this is a dry run.
     async fn change(
         &self,
         call: &AdmittedCall,

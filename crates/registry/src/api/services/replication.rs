@@ -45,7 +45,7 @@ pub(crate) async fn sync(
     let admitted = details.admitted_revision;
     let peers = report.peers.clone();
     let tracker = &ctx.node.replication;
-    // Record the report first, so that any later failover waits for the lease that this call may grant.
+    // This call may grant a lease. Record the report first, so that any later failover waits for that lease to expire.
     let Some(receipt) = tracker.note(&agent, report, details) else {
         check_version(ctx, call, "SyncReplication").await?;
         return ctx.at_leader_once(call, wire).await;
@@ -64,8 +64,8 @@ pub(crate) async fn sync(
     let state = ctx.state();
     let group = group_of(&state, &agent)?;
     // The response overwrites the agent's list of peers. If the registry was restored from a backup, that list may be
-    // the only record of a member that joined after the backup was taken. So fail the call until the State records
-    // that the group is waiting for that member.
+    // the only record of a member that joined after the backup was taken. To preserve the list, fail the call until
+    // the State records that the group must wait for that member.
     if peers.iter().any(|peer| !group.has_member(peer)) {
         let seen = tracker.view(group).ok_or_else(status::no_leader)?.seen;
         if !members_to_await(&state, group, &seen).is_empty() {
@@ -219,8 +219,8 @@ pub(crate) async fn manage(
             let end = end.unwrap_or_default();
             Action::DismissWal { member, end }
         }
-        // Any target will do here. The state machine answers a repeated request from its stored response, and refuses a
-        // switchover in a group that has no standby.
+        // The target does not matter in these two cases. If the request is a repeat, the state machine returns the
+        // stored response. If the group has no standby, the state machine refuses the switchover.
         RequestedAction::Switchover(_) if is_repeated || !state.replication.contains_key(&name) => {
             let target = group.primary.clone();
             Action::Switchover { target }
@@ -247,7 +247,7 @@ pub(crate) async fn manage(
     Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) })
 }
 
-/// The leader's view of a group. A new leader first gives the members time to report.
+/// Returns the Raft leader's view of a group. A newly elected leader first waits briefly for the members' reports.
 async fn complete_view(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -20,7 +20,7 @@ use crate::api::request::read_level::{self, ReadConsistency};
 use crate::api::status;
 use crate::policy::{self, Intent};
 
-/// The most chunks that one call may request.
+/// The maximum number of chunks that one call may request.
 const HASHES_MAX: usize = 1_000;
 /// The maximum total size of the chunks in one response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -181,8 +181,8 @@ impl SchemaService for SchemaHandler {
     }
 }
 
-/// Copies the State for a dry run. The copy gets an empty placeholder for each chunk that the push needs and the
-/// registry lacks. Also returns the hashes of those chunks.
+/// Copies the State for a dry run. The push may need chunks that have not been uploaded yet, so the copy gets an empty
+/// placeholder for each missing chunk. Also returns the hashes of the missing chunks.
 fn assume_uploaded(state: &State, push: &Push) -> (State, Vec<ChunkHash>) {
     let missing = schema::missing_chunks(state, push);
     let stand_in = StoredChunk { chunk: Chunk::new(Vec::new()), unused_since: Some(state.clock) };

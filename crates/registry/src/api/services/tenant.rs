@@ -234,8 +234,8 @@ impl TenantService for TenantHandler {
             operation: OperationId::from_random(rand::random()),
             etag: parse::etag("etag", wire.etag)?,
             confirm,
-            // Older cluster versions have no final backup or no drill. If the step does not exist, ignore the flag
-            // that skips it.
+            // At older cluster versions, a deletion lacks the final backup step or the restore drill step. If a step
+            // does not exist, ignore the flag that skips it.
             skip_backup: wire.skip_backup && self.ctx.state().cluster.version >= version::RELEASE_0_1,
             skip_drill: wire.skip_drill && self.ctx.state().cluster.version >= version::RELEASE_0_2,
             turn: scheduling,

@@ -66,8 +66,8 @@ impl Overviews {
         all.into_iter().map(|(_, tenant)| tenant.id.clone()).collect()
     }
 
-    /// A tenant's load. The reports are locked separately for each tenant, so that a long listing does not block
-    /// incoming reports.
+    /// Returns a tenant's load. The lock on the reports is released after each tenant, so that a long listing does not
+    /// block incoming reports.
     fn load(&self, state: &State, tenant: &Tenant) -> Option<(Load, bool)> {
         let usage = &self.node.usage;
         usage.with_reports(|reports| top_tenants::of_tenant(state, tenant, reports, wall()))

@@ -1,4 +1,5 @@
-//! Answers a ListTenants request that searches, sorts, names a group, or asks for health and load.
+//! Answers a ListTenants request that has search words, a sort order or a group filter, or that asks for health and
+//! load.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -205,7 +206,7 @@ fn parse_health(wire: &[i32]) -> Result<Vec<Health>, BadField> {
     wire.iter().enumerate().map(parse).collect()
 }
 
-/// The ranking that a page token names, and the position after the token's tenant.
+/// Returns the ranking that a page token refers to, and the position in that ranking where the next page starts.
 fn continue_ranking(index: &TenantIndex, after: &str) -> Result<(Arc<Ranking>, usize), BadField> {
     let found = after.split_once(' ').and_then(|(ranking, last)| {
         let ranking = index.rankings().get(ranking.parse().ok()?, Instant::now())?;

@@ -1,4 +1,6 @@
-//! Records a primary's WAL position, and sends its agent what the agent needs to notice a step back in time.
+//! Records the WAL position that a primary's agent reports, and responds with the newest position known before that
+//! report. The agent uses the response to detect that the primary went back in time, for example because its machine
+//! was reverted to a snapshot.
 
 use std::time::Duration;
 
@@ -49,10 +51,12 @@ pub(crate) async fn sync(
         let permit = policy::for_controller(&ctx.node.consensus).await?;
         policy::propose(&ctx.node, permit, Command::Reverted(order), COMMIT_TIMEOUT).await
     };
-    // The agent's next report repeats a finding, and a lost mark only leaves an older mark in State.
+    // A failed commit is harmless. If the primary went back in time, the agent reports that again in its next call.
+    // If the command only recorded a new position, the State keeps an older position.
     if let Err(error) = committed.await {
         debug!(%error, "a primary's WAL position was not committed");
     }
-    // A choice in `state` was made for an earlier finding, so do not send it.
+    // `state` was read before the commit. It may contain an operator's choice of how to resume the primary, but that
+    // choice was made for an earlier incident, so do not send it.
     Ok(v1::SyncWalPositionResponse { choice: None, ..convert::response(&state, group, review.seen) })
 }

@@ -48,8 +48,8 @@ impl WebhookService for WebhookHandler {
         let name = spec.name.clone();
         let order = Order::Create(Box::new(spec));
         let outcome = self.propose(&call, key, order, wire.validate_only).await?;
-        // A retry may get only the original secret. So refuse the retry if the secret has been rotated, or if a newer
-        // webhook has taken the name.
+        // A retried request must not reveal any secret except the one that the first attempt created. So refuse the
+        // retry if the secret has been rotated since, or if a newer webhook has taken the name.
         let hook = find(&outcome.state, &name)?;
         if hook.revision != outcome.revision || hook.rotation.is_some() {
             return Err(convert::refusal(&Refusal::AlreadyExists(format!("webhook {name}"))));
@@ -285,7 +285,8 @@ impl WebhookHandler {
         }
     }
 
-    /// Encrypts the client certificate with its key, and the bearer token.
+    /// Returns two encrypted values. The first holds the client certificate and its private key. The second holds the
+    /// bearer token.
     fn seal_credentials(
         &self,
         name: &Name,

@@ -1,4 +1,4 @@
-//! Flushes the store to disk. After a disk failure, the store never writes or syncs again.
+//! Flushes the archive's `Store` to disk. After a disk failure, the store never writes or syncs again.
 
 use std::fs::{self, File};
 use std::io;
@@ -33,8 +33,8 @@ impl Store {
         watermark::write(&self.dir, last).map_err(disk("setting the durable watermark"))
     }
 
-    /// Syncs a file. Any failure is permanent, even a full disk. After a failed sync the kernel marks the unwritten
-    /// pages as clean, so a retry would not write them.
+    /// Syncs a file. Treats any failure as permanent, even a full disk. After a failed sync the kernel marks the
+    /// unwritten pages as clean, so a retry would not write them.
     pub(super) fn sync_with(
         &self,
         sync: fn(&File) -> io::Result<()>,
@@ -49,9 +49,9 @@ impl Store {
         })
     }
 
-    /// Counts written bytes, and syncs after every `UNSYNCED_MAX` bytes. Otherwise the next snapshot would need one
-    /// large sync. That sync would delay the log's flushes, and the write queue would fill up until the state machine
-    /// blocks.
+    /// Counts written bytes, and syncs after every `UNSYNCED_MAX` bytes. Without these small syncs, the flush before
+    /// the next Raft snapshot would need one large sync. That sync would delay the Raft log's own flushes. Meanwhile
+    /// the archive's write queue would fill up and block the state machine.
     pub(super) fn wrote(&self, bytes: usize) -> Result<(), ArchiveError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes < UNSYNCED_MAX {
             return Ok(());
@@ -85,8 +85,8 @@ impl Store {
         failed(first)
     }
 
-    /// Preallocates space, so that sled's writes do not hit a full disk. After one such failure, sled accepts no more
-    /// writes until it is reopened.
+    /// Preallocates space, so that sled's writes do not fail on a full disk. After a single failed write, sled accepts
+    /// no more writes until it is reopened.
     pub(super) fn reserve_space(&self) -> Result<(), ArchiveError> {
         files::hold_ahead(&self.file).map_err(ArchiveError::disk("preallocating space for the store"))
     }

@@ -1,4 +1,5 @@
-//! The archive's sled trees. Every value except index entries is encrypted and bound to its tree and key.
+//! `Store` keeps the archive on disk, in a file of blocks and in the sled trees listed below. All values except index
+//! entries are encrypted. An encrypted value can be decrypted only under its own tree and key.
 //!
 //! - `blocks`: first revision → the changes of consecutive revisions, or their extent in the block file
 //! - `audit` and `pages`: (shard, sequence) → revision
@@ -57,10 +58,11 @@ pub(super) struct Store {
     backlog: Mutex<Backlog>,
     /// The first disk failure in a write or flush.
     failure: OnceLock<io::Error>,
-    /// The first revision of the last block. After a power cut or a full disk, `known` may not include that block.
+    /// The revision at which the last block starts. After a power cut or a full disk, that block may be missing from
+    /// `known`.
     end: AtomicU64,
-    /// Whether a check has finished since the store was opened. Until then, a lookup that finds nothing may indicate
-    /// lost data.
+    /// Whether an integrity check has finished since the store was opened. Until then, an empty lookup result is not
+    /// reliable, because the store may have lost the item.
     is_checked: AtomicBool,
     /// Describes minor damage that `open` found. The store is still usable.
     oddity: Option<String>,
@@ -107,8 +109,8 @@ impl Store {
             SINGLES..=PAGES => {}
             later => return Err(ArchiveError::later(later)),
         }
-        // A damaged watermark is treated as 0. That is safe, because a check reads the whole archive after it is
-        // opened.
+        // A damaged watermark is treated as 0. That is safe, because an integrity check reads the whole archive after
+        // every opening.
         let durable = match watermark::read(dir).map_err(disk("reading the durable watermark"))? {
             Ok(durable) => durable,
             Err(odd) => {
@@ -123,7 +125,8 @@ impl Store {
         if last > 0 && !known.gaps.holds(last) {
             store.change(last)?.ok_or(ArchiveError::Short { found: last - 1, durable: last })?;
         }
-        // A killed process may have left fetched changes only in the page cache.
+        // Sync now. If the previous process was killed, changes that it fetched from peers may be only in the page
+        // cache.
         store.sync_with(File::sync_data, &store.file)?;
         *store.known.lock() = known;
         store.is_checked.store(last == 0, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Reads from the store. A read returns only revisions that the coverage includes, and verifies that each value
-//! matches its key.
+//! Reads from the archive's `Store`. A read returns only the revisions that `Coverage` marks as present, and verifies
+//! that each value matches its key.
 
 use reeve_domain::{Operation, OperationId, Revision, audit::Record};
 use sled::IVec;
@@ -105,7 +105,7 @@ impl Store {
         Ok(within.keys().collect::<Result<_, _>>()?)
     }
 
-    /// Whether the coverage includes a revision. After a crash, the indexes may point to revisions outside it.
+    /// Whether a revision is marked as present. After a crash, the indexes may point to revisions that are missing.
     fn has(&self, revision: u64) -> bool {
         let known = self.known.lock();
         revision <= known.last && !known.gaps.holds(revision)

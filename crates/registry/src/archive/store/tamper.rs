@@ -1,4 +1,5 @@
-//! Damages a store on purpose, as a power cut, a flipped bit or another program would.
+//! Test helpers that damage the archive's `Store`. They simulate a power cut, a flipped bit, or a write by another
+//! program.
 
 use reeve_domain::OperationId;
 
@@ -7,7 +8,7 @@ use crate::archive::coverage::Coverage;
 use crate::archive::{Change, block};
 
 impl Store {
-    /// Writes a block without adding it to the coverage. A power cut can leave the store in this state.
+    /// Writes a block without marking its revision as present. A power cut can leave the store in this state.
     pub fn leave_behind(&self, change: &Change) {
         let [block] = &block::pack([change]).unwrap()[..] else { panic!() };
         let key = block.first.to_be_bytes();
@@ -27,7 +28,7 @@ impl Store {
         self.db.flush().unwrap();
     }
 
-    /// Deletes index entries, to simulate sled losing them silently.
+    /// Simulates silent data loss in sled by deleting index entries.
     pub fn lose(&self, record: (&str, u64), operation: &OperationId) {
         self.audit.lose(record.0, record.1);
         self.operations.remove(operation.as_str()).unwrap().unwrap();

@@ -1,5 +1,5 @@
-//! Writes changes to the store. The blocks are written first, then the indexes, and last the coverage, which marks the
-//! revisions as present.
+//! Writes changes to the archive's `Store`. The blocks are written first, then the indexes. The coverage, which
+//! records the revisions that are present, is written last.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -88,8 +88,8 @@ impl Store {
         Ok(())
     }
 
-    /// Stores the pending writes of the backlog, oldest first, as long as `is_wanted` returns true. For each write, it
-    /// stores the index pages and then the coverage.
+    /// Stores the backlog's pending writes, oldest first, while `is_wanted` returns true. For each write, the index
+    /// pages are stored before the coverage.
     pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
@@ -108,9 +108,9 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares the block file, and fails if the disk is full. Call it before packing the changes into blocks. While
-    /// the disk is full, all unwritten changes are retried whenever a new change arrives, and packing them each time
-    /// would waste work.
+    /// Prepares the block file, and fails if the disk is full. Call this before packing the changes into blocks, so
+    /// that a full disk is detected early. While the disk is full, all unwritten changes are retried whenever a new
+    /// change arrives. Packing them for every retry would waste work.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;
@@ -163,8 +163,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Extends the coverage to `revision`. Absent revisions become gaps. The revisions in `leaps` do not, because a
-    /// restore skipped them and they never existed.
+    /// Extends the coverage to `revision`, and records any absent revisions as gaps. The revisions in `leaps` are not
+    /// gaps, because a restore skipped them and they never existed.
     pub fn reach(&self, revision: u64, leaps: &[(u64, u64)]) -> Result<(), ArchiveError> {
         let mut known = self.known.lock().clone();
         let before = known.leaps.clone();

@@ -1,7 +1,7 @@
 //! Computes the staleness that a watch stream reports in its bookmarks.
 //!
-//! This node knows how old its view of the State is, but a stream may lag behind that view. So the node knows the
-//! stream's age only after the stream has reached the view's revision.
+//! Staleness is called "age" here. This node knows the age of its own view of the State, but a stream may lag behind
+//! that view. The view's age applies to the stream only once the stream has reached the view's revision.
 
 use std::time::Duration;
 

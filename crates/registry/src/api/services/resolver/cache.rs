@@ -34,8 +34,8 @@ struct CacheContents {
 
 struct CachedResolution {
     id: TenantId,
-    /// The tenant is compared by pointer. A weak reference prevents reuse of the address, without keeping the tenant's
-    /// keys in memory.
+    /// The tenant is compared by pointer, so its address must not be reused. A weak reference reserves the address,
+    /// but does not keep the tenant's secret keys in memory.
     tenant: Weak<Tenant>,
     bytes: Bytes,
 }

@@ -28,7 +28,8 @@ use crate::policy::{self, CREDENTIAL_READ, Denied, Intent, RoleGrant};
 enum PasswordChoice {
     /// The active login's password.
     InForce,
-    /// The inactive login's password. It stops working once the first rotation is complete.
+    /// The password of the tenant's other, inactive login. This password works only until the tenant's first
+    /// credential rotation is complete.
     Resting,
     /// The password that a running rotation will install. Only an agent may read it.
     Next(NextCredential),
@@ -106,7 +107,7 @@ pub(super) async fn acknowledge(
     ctx.propose(call, permit, intent).await.map(drop)
 }
 
-/// Chooses the password, if this caller may have it.
+/// Chooses which password to return. Fails if the caller is not allowed to read that password.
 fn which(
     state: &State,
     grant: &RoleGrant<'_>,
@@ -173,7 +174,8 @@ fn open(
         PasswordChoice::InForce | PasswordChoice::Resting => tenant.credential.sealed(slot),
     };
     let sealed_at = match given {
-        // This login was active one version ago. Both logins of a new tenant have version 1.
+        // The inactive login's password was encrypted for the previous version. A new tenant is the exception: both
+        // of its passwords have version 1.
         PasswordChoice::Resting => version.saturating_sub(1).max(1),
         PasswordChoice::InForce | PasswordChoice::Next(_) => version,
     };

@@ -28,7 +28,7 @@ use crate::policy;
 use cache::ResolutionCache;
 use provider_ca::SentCas;
 
-/// The most claims in one batch.
+/// The maximum number of claims in one batch.
 const BATCH_MAX: usize = 1_000;
 /// The maximum total size of providers' CA certificates in one batch. Clients accept a response of up to 16 MiB.
 const BATCH_CA_BYTES_MAX: usize = 12 << 20;
@@ -157,7 +157,7 @@ impl ResolverService for ResolverHandler {
     }
 }
 
-/// A resolution for one network. A tenant that is not serving gets no write endpoint.
+/// Converts a resolution for a caller in `network`. Omits the write endpoint if the tenant is not serving.
 fn shown(resolution: &Resolution, network: &str, server_ca_pem: &str) -> v1::Resolution {
     let mut shown = convert::resolution(resolution, network, server_ca_pem);
     if !resolution.serves() {

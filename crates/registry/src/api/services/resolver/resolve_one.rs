@@ -72,8 +72,8 @@ impl UnaryHandler for ResolverHandler {
 }
 
 impl ResolverHandler {
-    /// Builds the explanation and the resolution, which does not include the CA. Caches the resolution only if it is
-    /// the right response for every authorized caller, regardless of the request's options.
+    /// Builds the resolution (without the CA) and the explanation. Caches the resolution only if the tenant is ready,
+    /// because a cache hit skips the `require_ready` check.
     fn resolve_uncached(
         &self,
         reading: &StateRead,

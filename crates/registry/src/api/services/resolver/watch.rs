@@ -7,8 +7,8 @@
 //! A watcher assumes that the data it receives is current. So a node refuses to start a stream if it has no quorum or
 //! has not caught up. The error asks the caller to try another node.
 //!
-//! When a node restarts, all its watchers request a listing at once. A limited number of listings run at a time, and
-//! the others wait in order.
+//! A new stream begins with a listing: one `INITIAL` message per tenant. When a node restarts, all its watchers
+//! request a listing at once. So each listing needs one of a limited number of permits, and waits in a queue for it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ use reeve_consensus::mutant::Mutant;
 const BOOKMARK_DEFAULT: Duration = Duration::from_secs(1);
 const BOOKMARK_MIN: Duration = Duration::from_millis(100);
 const BOOKMARK_MAX: Duration = Duration::from_secs(60);
-/// The most messages queued for sending. Further changes stay in the hub's window of recent changes. All watchers
-/// share that window, so these changes take no extra memory.
+/// The maximum number of messages queued for one watcher. Further changes wait in the watch hub's buffer of recent
+/// changes. All watchers share that buffer, so the waiting changes take no extra memory.
 const QUEUE_MAX: usize = 64;
 /// A listing yields to other tasks each time it has processed this many tenants.
 const CHUNK: usize = 256;
@@ -175,8 +175,9 @@ impl Watcher {
             after => {
                 let news = self.subscribe(after)?;
                 self.catch_up().await?;
-                // Do not resume if policies can hide tenants from the watcher, or have changed since its revision. In
-                // both cases this node cannot tell which tenants the watcher has already received.
+                // Do not resume if policies can hide tenants from the watcher, or if the policies changed after the
+                // watcher's revision. In both cases this node cannot tell which tenants the watcher has already
+                // received.
                 let state = self.ctx.state();
                 if self.policies.is_some() || after < state.policies.changed {
                     return Err(StreamEnd::Again(state.revision.next()));
@@ -196,7 +197,8 @@ impl Watcher {
                     self.ctx.reach(batch.revision).await;
                     cursor = batch.revision;
                     match self.delta(&batch)? {
-                        // A steady flow of changes that this watcher does not see must not suppress its bookmarks.
+                        // The batch has nothing for this watcher. Send a bookmark if one is due, because a steady
+                        // flow of such batches would keep the timer branch below from running.
                         None if spoke.elapsed() > self.bookmark_every => {
                             Some(own(self.bookmark(cursor, &mut marks)?))
                         }
@@ -241,7 +243,8 @@ impl Watcher {
     }
 
     /// Waits until this node has applied everything committed before the call, and has reached the watcher's revision.
-    /// A node replays old changes after it starts. Without this wait, the watcher would mistake them for new changes.
+    /// A node that has just started replays old changes. Without this wait, the watcher would mistake them for new
+    /// changes.
     async fn catch_up(&self) -> Result<(), StreamEnd> {
         let deadline = Instant::now() + BEHIND_TIMEOUT;
         let call = AdmittedCall { deadline, ..self.call.clone() };

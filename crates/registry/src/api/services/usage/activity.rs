@@ -1,4 +1,4 @@
-//! Passes questions about a tenant's sessions and errors to its group's agents, and waits for their answers.
+//! Asks the agents of a tenant's group about the tenant's sessions and errors, and waits for their answers.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ pub(super) async fn get(
     Ok(v1::GetActivityResponse { members: join_all(answers).await })
 }
 
-/// The result for a member that does not log slow statements, although its group's settings require that.
+/// The result for a member that does not log slow statements, although the group's settings turn that logging on.
 fn slow_log_not_checked(threshold_ms: u32) -> v1::SlowStatementLog {
     v1::SlowStatementLog {
         threshold_ms,
@@ -243,8 +243,8 @@ struct Subject<'a> {
     group: &'a Name,
 }
 
-/// Finds the last failed clone, undelete or import for this slug or tenant id. It searches the operations, because the
-/// tenant does not exist after such a failure.
+/// Finds the most recent clone, undelete or import that failed for this slug or tenant id. The tenant does not exist
+/// after such a failure, so this function searches the operations instead of the tenants.
 fn failed_load<'a>(state: &'a State, name: &str) -> Option<Subject<'a>> {
     let named = state.operations.values().filter(|one| {
         (one.slug.as_str() == name || one.tenant.as_str() == name) && !state.tenants.contains_key(&one.tenant)

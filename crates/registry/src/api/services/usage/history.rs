@@ -48,7 +48,7 @@ pub(super) async fn get(
             let sees = |tenant: &Tenant| grant.sees(&state, tenant);
             let mut placed = state.placed.get(name).into_iter().flatten();
             // Access to the group's current tenants is not enough, because the samples also include tenants that have
-            // left the group. So require fleet scope too.
+            // left the group. So the caller's scope must also cover the whole fleet.
             if !grant.has_fleet_scope() || !placed.all(|id| state.tenant(id).is_ok_and(sees)) {
                 let why =
                     "a group's history includes tenants that you may not see; ask for one tenant's history";
@@ -63,7 +63,8 @@ pub(super) async fn get(
         }
     };
 
-    // Ask an external group's spare agents too, because one of them may have managed the server earlier.
+    // Ask every member, including the spare agents of an external group. A spare agent may have samples from a time
+    // when it managed the server.
     let (mut members, mut answers) = (Vec::new(), Vec::new());
     for name in groups {
         for member in state.groups.get(name).map_or(&[][..], |group| &group.members[..]) {

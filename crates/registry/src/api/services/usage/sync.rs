@@ -1,5 +1,5 @@
-//! Records an agent's usage report and its answers to earlier questions. The response gives the agent its tenants'
-//! limits and any new questions.
+//! Records an agent's usage report, and the agent's answers to the leader's questions about sessions, errors and load.
+//! The response contains the limits of the agent's tenants, and any new questions.
 
 use reeve_convert::usage as convert;
 use reeve_domain::group::Group;

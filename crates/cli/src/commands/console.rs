@@ -55,7 +55,7 @@ pub async fn run(args: Console, session: &Session) -> Result<(), Failure> {
 /// Starts a browser if the session is interactive. If the browser does not start, prints a note instead of failing,
 /// because the caller prints the URL and the user can open it by hand.
 pub(super) fn open_browser(url: &str, session: &Session) {
-    // Open only HTTP(S) URLs: the desktop would pass other schemes to other programs.
+    // Open only HTTP(S) URLs. For any other scheme, `open` or `xdg-open` could start a program that is not a browser.
     if !session.is_watched() || !(url.starts_with("https://") || url.starts_with("http://")) {
         return;
     }

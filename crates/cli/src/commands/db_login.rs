@@ -159,7 +159,8 @@ async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> 
     Ok(listed.logins.into_iter().map(Login::from).collect())
 }
 
-/// Revokes a login. First tries to release it as the caller's own login, because that needs no permission.
+/// Revokes a login. Anyone may release their own login without a permission, so this function tries a release first.
+/// If the login is not the caller's own, it calls `RevokeLogin`.
 async fn revoke(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
     if !validate_only {
         match personal::release(session, id).await {

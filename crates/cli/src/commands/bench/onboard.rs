@@ -253,9 +253,9 @@ async fn ended(api: &Api, operation: Option<v1::Operation>) -> Result<v1::Operat
             timeout: prost_types::Duration::try_from(ASK).ok(),
         };
         let answer = match api.operations().wait_operation(request).await {
-            // Retry after a transient error. The operation is still running, and the retry does not affect its times,
-            // which the registry records. If this function gave up, the benchmark would start the next operation and
-            // exceed the concurrency limit.
+            // Retry after a transient error. If this function gave up, the benchmark would start the next operation
+            // while this one is still running, and so exceed the concurrency limit. A retry does not distort the
+            // measured times, because they come from the registry's timestamps.
             Err(status) if is_passing(&status) && Instant::now() < until => {
                 tokio::time::sleep(PAUSE).await;
                 continue;

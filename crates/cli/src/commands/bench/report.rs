@@ -35,8 +35,8 @@ pub struct Report {
     pub p99_ms: f64,
     pub p999_ms: f64,
     pub max_ms: f64,
-    /// The p99 latency measured from when the change was sent, not from when it was acknowledged. Only `reeve bench
-    /// watch` sets this field.
+    /// Only `reeve bench watch` sets this field. It is the p99 time from sending a write until a watcher receives the
+    /// change. In contrast, `p99_ms` is measured from the write's acknowledgement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from_call_p99_ms: Option<f64>,
     pub errors: BTreeMap<String, u64>,

@@ -79,7 +79,7 @@ enum Rotate {
 
 #[derive(Debug, Args)]
 struct Gated {
-    /// Continue even if identities that have not caught up would lose access
+    /// Continue even if identities with outdated certificates or roots lose access
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -146,7 +146,8 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
 }
 
 async fn rotate(step: Step, args: Gated, would: &str, session: &Session) -> Result<(), Failure> {
-    // Update the caller's certificate first. With an old certificate, the caller would block the step, or lose access.
+    // Update the caller's certificate first. The registry refuses a step that would lock out an identity with an
+    // outdated certificate, and that includes the caller. With `--force`, the caller would lose access instead.
     if !args.trial.dry_run {
         session.follow_ca().await?;
     }

@@ -132,8 +132,9 @@ fn not_checked(exit: Exit, id: &str) -> Failure {
     Failure::new(exit, format!("stopped waiting for stream {id}"), why).fix(format!("reeve cdc status {id}"))
 }
 
-/// Builds the error for a refused stream. Usually the registry has already removed the stream. The exception is a
-/// channel's stream in which another tenant was accepted first, so this function removes such a stream.
+/// Builds the error for a refused stream. Usually the registry has already removed the stream. However, the registry
+/// keeps a channel's stream if one of its tenants was accepted before the refusal. This function removes such a
+/// stream.
 async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     let (id, why) = (&stream.id, stream.detail);
     if stream.channel.is_empty() {

@@ -115,8 +115,8 @@ fn migration(streams: &[&v1::Stream]) -> Vec<String> {
     clause(streams, resent).into_iter().chain(clause(&masked, stopped)).collect()
 }
 
-/// A clause that warns that the group needs a restart before it can run streams, or that this could not be checked.
-/// `None` if no restart is needed.
+/// Returns a warning if the group needs a restart before it can run streams, or if its `wal_level` is unknown.
+/// Returns `None` if no restart is needed.
 async fn restart(session: &Session, group: &str) -> Option<String> {
     let levels = wal_levels(session, group).await.unwrap_or_default();
     if levels.iter().flatten().any(|level| level != "logical") {
@@ -136,7 +136,7 @@ async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>
     let response = session.api()?.groups().get_group_config(request).await?;
     let response = response.into_inner();
     // In a group with streams, a member reports `wal_level` as a pending setting until it runs with `logical`.
-    // So a member of such a group that does not report the setting already has that level.
+    // So if the group has streams and a member does not report `wal_level`, that member already runs with `logical`.
     let has_streams = response.config.is_some_and(|config| config.logical_wal);
     let level = |member: v1::MemberConfig| {
         let mut settings = member.status?.settings.into_iter();

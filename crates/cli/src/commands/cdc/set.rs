@@ -43,7 +43,7 @@ pub struct Set {
     /// Make a new signing secret, and show it once
     #[arg(long)]
     rotate_secret: bool,
-    /// How long to also sign with the old secret, such as 7d or 0s [default: 24h]
+    /// How long to keep signing with the old secret, such as 7d or 0s [default: 24h]
     #[arg(long, value_name = "DURATION", requires = "rotate_secret", value_parser = overlap)]
     overlap: Option<Duration>,
     /// Send only these tables, as TABLE or SCHEMA.TABLE
@@ -117,7 +117,8 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         let what = format!("stream {id} was not edited, and goes on as before");
         return Err(Failure::new(Exit::Conflict, what, stream.edit_error));
     }
-    // Print the result even if the wait failed: the edit may still take effect, and its secret is never shown again.
+    // Print the result even if the wait failed. The edit may still take effect, and a new signing secret cannot be
+    // shown later.
     session.print(&WithSecret {
         stream: Stream::from(stream.clone()),
         signing_secret: response.signing_secret,

@@ -17,7 +17,7 @@ use crate::files;
 use crate::output::{Page, Show, time};
 use crate::session::{Session, duration};
 
-/// Write a new node's folder for a setup by hand; `reeve host invite node` is the usual way
+/// Write a new node's folder for manual setup (prefer `reeve host invite node`)
 #[derive(Debug, Args)]
 #[command(
     override_usage = "reeve cluster add-node [OPTIONS] --dir <DIR>\n       --api <HOST:PORT> --peer <HOST:PORT>",

@@ -165,8 +165,8 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Saves the context, and returns its name and whether it is now the current context. A service's context never
-/// overwrites a person's context: it is saved under a longer name instead.
+/// Saves the context, and returns its name and whether it is now the current context. If a service's context would
+/// overwrite a person's context, the service's name is appended to `name` to avoid that.
 fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
     let path = context_file::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -197,8 +197,8 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
     JoinToken::parse(&text).map_err(|error| bad(&error))
 }
 
-/// Refuses a folder that holds unrelated certificates. Skips a folder that holds a key, because [`request`] checks
-/// such a folder.
+/// Fails if enrolling would overwrite unrelated certificates in `dir`. If `dir` holds a private key, the check is left
+/// to [`request`].
 fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
     let [cert, key, ca] = files_of(dir);
     if key.exists() {

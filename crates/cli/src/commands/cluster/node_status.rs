@@ -104,8 +104,8 @@ impl ClusterView {
         self.response(node)?.vitals.as_ref()
     }
 
-    /// The leader's id, if the node that reports it is in contact with a quorum. A node that has lost that contact may
-    /// still report a leader that is gone.
+    /// The leader's id, taken from `best`. Returns `None` if the node that sent `best` is not in contact with a
+    /// quorum, because such a node may still report a leader that is gone.
     pub fn leader(&self) -> Option<u64> {
         let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
         (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)

@@ -1,4 +1,4 @@
-//! Explains an unanswered call when the cause is a lost quorum.
+//! Improves the error message of a call that timed out because the registry has lost its quorum.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::session::Session;
 /// This timeout is short, because the command has already timed out once, and every node may be down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Turns a timeout into a `NO_LEADER` failure that lists the nodes that are down, if the cluster has no leader.
+/// If the cluster has no leader, turns a timeout into a `NO_LEADER` failure that lists the unreachable nodes.
 ///
 /// A node without a leader keeps a call waiting until the call's deadline, so the caller sees only a timeout. To find
 /// the cause, this function asks each node for its status.
@@ -38,7 +38,8 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     };
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
-    // Keep the original message if it names the action that failed. The generic message for `Unavailable` does not.
+    // Keep the original message, because it names the action that failed. The exception is the generic message for
+    // `Unavailable`, which names no action.
     let without_context = Failure::from(tonic::Status::unavailable(""));
     match failure.what == without_context.what {
         true => explained,

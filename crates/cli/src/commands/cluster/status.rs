@@ -68,7 +68,7 @@ async fn watch(every: Duration, session: &Session) -> Result<(), Failure> {
 
 /// How `--watch` prints each update.
 enum WatchOutput {
-    /// Redraws a terminal, and remembers whether it has drawn before.
+    /// Each update redraws the terminal. `is_drawn` is false until the first update.
     Screen {
         is_drawn: bool,
     },

@@ -39,7 +39,7 @@ pub struct Node {
     pub role: String,
     pub api_address: String,
     pub peer_address: String,
-    /// The last log index that the leader knows to be replicated to this node.
+    /// The index of the last log entry that was replicated to this node, according to the leader.
     pub matched_index: u64,
     pub last_heard_ms: Option<u64>,
     pub lag_entries: Option<u64>,

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::output::{Page, Show, col, plain, table, time, to_the_second, wrap};
 
-/// This tag marks an HTML file as a report that Reeve wrote, and that Reeve may therefore overwrite.
+/// This tag marks an HTML file as a report written by Reeve. Reeve may overwrite a file that has the tag.
 pub const GENERATOR: &str = r#"<meta name="generator" content="reeve compliance report">"#;
 
 #[derive(Debug, Serialize, Template)]

@@ -9,7 +9,8 @@ use reeve_client::v1::{self, tenant::State};
 #[derive(Debug, Default)]
 pub struct TenantCatalog {
     tenants: BTreeMap<String, v1::Resolution>,
-    /// A listing in progress. It replaces `tenants` once it is complete.
+    /// The tenants received so far in a watch's initial listing. This map replaces `tenants` once the listing is
+    /// complete.
     listing: Option<BTreeMap<String, v1::Resolution>>,
     /// The revision at which a watch can resume. 0 means that a new listing is needed.
     revision: u64,
@@ -31,7 +32,7 @@ impl TenantCatalog {
         self.revision
     }
 
-    /// Call this when a watch opens. It starts a new listing unless the watch resumes.
+    /// Call this when a watch opens. It starts a new listing, unless the watch resumes from a known revision.
     pub fn begins(&mut self) {
         self.listing = (self.revision == 0).then(BTreeMap::new);
     }
@@ -114,9 +115,9 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// Fills in the tenant's last known primary while its group elects a new primary, or while the tenant switches to
-/// another group. The tenant then stays in the connection file, and libpq can find the next primary among the hosts
-/// that the file lists.
+/// A resolution has no primary while the tenant's group elects a new primary, or while the tenant switches to another
+/// group. In those cases, this function fills in the last known primary. The tenant then stays in the connection file,
+/// and libpq can find the next primary among the hosts that the file lists.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());

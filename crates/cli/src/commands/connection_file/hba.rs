@@ -49,7 +49,8 @@ impl User {
 
 /// Renders the rules. If `users` is empty, each tenant is open to the user whose name is the tenant's slug.
 pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
-    // Allow every user on PgBouncer's admin database. PgBouncer itself admits only `admin_users` and `stats_users`.
+    // Allow every user on PgBouncer's admin database. This is safe, because PgBouncer itself restricts that database
+    // to `admin_users` and `stats_users`.
     let mut rules = allow("pgbouncer", "all");
     for tenant in tenants {
         let named = users.iter().filter(|user| user.may_open(tenant));

@@ -7,7 +7,8 @@
 //! watch ─► TenantCatalog ──────┐
 //! GetCredential ─► Passwords ──┴─► FileFormat ─► atomic write ─► --then ─► acknowledgement
 //! ```
-//! Tenants that are not serving are left out on purpose, so that connections to them fail.
+//! A tenant is "serving" if it is active and has a primary. Other tenants are left out of the file on purpose, so that
+//! connections to them fail.
 
 mod catalog;
 mod hba;

@@ -28,7 +28,7 @@ pub struct Passwords {
     fetched: BTreeMap<String, u64>,
 }
 
-/// A password, and the resolution that it came with.
+/// A password, and the tenant's resolution (address, role and credential version) that it belongs to.
 struct CachedPassword {
     of: v1::Resolution,
     password: Zeroizing<String>,
@@ -37,8 +37,8 @@ struct CachedPassword {
 /// A credential version that was written to the file.
 struct WrittenVersion {
     version: u64,
-    /// The time from which older versions count as no longer in use. `None` until the program that reads the file has
-    /// reloaded it.
+    /// After this time, connections are assumed to have stopped using older versions. `None` until the program that
+    /// reads the file has reloaded the file.
     drained: Option<Instant>,
     is_acknowledged: bool,
 }
@@ -56,8 +56,9 @@ impl Passwords {
         Some((fitting, held.password.as_str()))
     }
 
-    /// Fetches the missing passwords. Skips a tenant whose credential or state differs from its entry in `serving`,
-    /// because the watch will report that change. If requests fail, returns the first error after all have finished.
+    /// Fetches the missing passwords. If a tenant's credential or state in the registry no longer matches its entry in
+    /// `serving`, the tenant is skipped, because the watch will deliver a new entry. If a request fails, the other
+    /// requests still finish, and then the first error is returned.
     pub async fn fetch(
         &mut self,
         api: &Api,
@@ -114,8 +115,8 @@ impl Passwords {
         }
     }
 
-    /// Reports to the registry that the file's passwords are no longer in use. An acknowledgement means that all older
-    /// versions are unused, so this acknowledges the version after the newest one fetched for each tenant.
+    /// Reports to the registry that the file's passwords are no longer in use. Acknowledging version N means that all
+    /// versions before N are unused. So for each tenant, this method acknowledges the newest fetched version plus one.
     ///
     /// Errors are ignored. At worst, the next rotation waits until its grace period expires.
     pub async fn release(&self, api: &Api, session: &Session) {
@@ -131,7 +132,8 @@ impl Passwords {
         while let Ok(Some(_)) = timeout(RELEASE_SILENCE_MAX, answers.next()).await {}
     }
 
-    /// Acknowledges each credential version whose predecessors are no longer in use.
+    /// Acknowledges each written version whose `drained` time has passed. This reports to the registry that the older
+    /// versions are no longer in use.
     pub async fn acknowledge(&mut self, api: &Api, session: &Session, now: Instant) -> Result<(), Failure> {
         let is_due = |written: &WrittenVersion| {
             !written.is_acknowledged && written.drained.is_some_and(|at| at <= now)

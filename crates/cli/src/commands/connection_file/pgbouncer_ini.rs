@@ -14,7 +14,8 @@ const FIRST_LINE: &str =
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
 /// The TLS and authentication settings appear only as comments, for the operator to copy into `pgbouncer.ini`.
-/// They cannot be set here, because a second `[pgbouncer]` section would reset the first.
+/// Setting them in the included file would need a second `[pgbouncer]` section, which would reset the settings of the
+/// first section.
 fn head(ca: &Path) -> String {
     format!(
         "{FIRST_LINE};; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\

@@ -27,9 +27,11 @@ use crate::session::Session;
 /// A watch that sends nothing for this long is closed. Bookmarks normally arrive every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// If the node has had no contact with a quorum for this long, the writer switches to another node.
+/// The writer switches to another registry node if the node that serves its watch has had no contact with a quorum for
+/// this long.
 const STALE_MAX: Duration = Duration::from_secs(10);
-/// How long the writer waits for a watch event before it checks for a due retry and polls the `--then` command.
+/// The longest wait for a watch event. After each wait, the writer checks whether a retry is due, and polls the
+/// `--then` command.
 const TICK: Duration = Duration::from_millis(500);
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -282,7 +284,7 @@ impl<'a> ConfigWriter<'a> {
         self.lists += 1;
         let serving = self.roll.serving(&self.plan.tenants);
         if let Some(pool) = &self.pool {
-            // Tell the pool which tenants to pause before fetching passwords, which may be slow.
+            // Tell the pool which tenants to pause. Do this first, because fetching passwords may be slow.
             pool.hold(&serving);
         }
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
@@ -332,9 +334,9 @@ impl<'a> ConfigWriter<'a> {
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
             // Never write an empty CA file. Clients could not verify any server with it, and PgBouncer would not start.
             if !authorities.is_empty() {
-                // The CA can change, so the CA file may hold an old certificate that this command wrote earlier. The
-                // connection file has passed the check above. If it is not empty, this command wrote both files and
-                // may replace the CA file.
+                // Decide whether the CA file may be replaced. Comparing its content is not enough, because the CA may
+                // have changed since this command wrote the file. So also look at the connection file, which has
+                // passed `refuse_foreign` above. If the connection file is not empty, this command wrote both files.
                 let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
                 let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
                 files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
@@ -375,7 +377,7 @@ impl<'a> ConfigWriter<'a> {
     }
 }
 
-/// Fails if writing would destroy something that this command did not write.
+/// Fails if the connection file or its `.hba` file holds content that this command did not write.
 fn refuse_foreign(shape: FileFormat, file: &Path, has_rules: bool) -> Result<(), Failure> {
     let rules = beside(file, ".hba");
     let rules = has_rules.then_some((rules.as_path(), hba::is_ours as fn(&str) -> bool));
@@ -408,8 +410,8 @@ fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     }
 }
 
-/// Locks the file against other processes. Otherwise this process could acknowledge a new password after another
-/// process has written the old one back.
+/// Takes a lock so that only one process keeps the file up to date. Without the lock, a second process could write an
+/// old password back into the file, while this process reports to the registry that the old password is unused.
 fn lock(file: &Path) -> Result<File, Failure> {
     let path = beside(file, ".lock");
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);

@@ -45,7 +45,7 @@ struct BundleResult {
     parts: Vec<PartSummary>,
 }
 
-/// One part of the bundle, with the reason if it is missing.
+/// One part of the bundle. If the part could not be collected, `missing` holds the reason.
 #[derive(Debug, Serialize)]
 struct PartSummary {
     name: &'static str,

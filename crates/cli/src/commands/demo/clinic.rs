@@ -1,4 +1,5 @@
-//! Starts a web service that serves each hospital by host name and keeps running through later stages.
+//! Starts a web service that selects the hospital from each request's host name. The service keeps running during the
+//! demo's later stages.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +10,7 @@ use reeve_local::Clinic;
 use super::scenes::leader_kill::RequestStats;
 use super::{Demo, Hospital};
 
-/// Visits per hospital before any failure is injected.
+/// The number of visits that are recorded for each hospital before any failure is injected.
 const VISITS: usize = 5;
 
 impl Demo {
@@ -58,7 +59,8 @@ async fn visit(clinic: &Clinic, hospital: &Hospital, n: usize) -> Result<()> {
     clinic.add_visit(&hospital.domain, &number).await?;
     let (answering, latest) = clinic.visits(&hospital.domain).await?;
     ensure!(answering == hospital.slug, "{answering} answers for {}", hospital.domain);
-    // Other tasks also write to this database, so check only that every row has this hospital's prefix.
+    // Other tasks also write to this database, so the exact list cannot be predicted. Check that every row has this
+    // hospital's prefix.
     let foreign = latest.iter().find(|latest| !latest.starts_with(&hospital.mark()));
     ensure!(foreign.is_none(), "{} shows another hospital's visit: {foreign:?}", hospital.slug);
     ensure!(latest.contains(&number), "the latest visits of {} do not include {number}", hospital.slug);

@@ -47,7 +47,7 @@ pub struct Args {
     /// Patients that each hospital gets
     #[arg(long, default_value_t = 500, value_name = "N")]
     pub patients: usize,
-    /// Path of the example program `clinic`, a web service for the hospitals, to include in the demo
+    /// Include the example web service `clinic` in the demo; PATH is its executable
     #[arg(long, value_name = "PATH")]
     pub clinic: Option<PathBuf>,
 }

@@ -18,8 +18,8 @@ const SILENT_MAX_MS: u64 = 10_000;
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A CA certificate is reported this long before it expires. Even if the fleet is switched off for 60 of these days,
-/// the operator still has time to act.
+/// A CA certificate is reported 120 days before it expires. Even if the fleet is switched off for 60 days during that
+/// period, the operator still has time to act.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
 /// A node is reported if it has not verified its audit log for this long. Nodes normally verify the log twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
@@ -120,8 +120,9 @@ impl AlarmList {
         self.differed(picture);
     }
 
-    /// Warns if the nodes' state diverged within the last day. The warning names no node: either the diverged node has
-    /// stopped, or `alike` identifies it by its state hash.
+    /// Warns if the nodes' state diverged within the last day. The warning does not name the diverged node, because
+    /// other alarms identify it. If that node has stopped, it is reported as unreachable. Otherwise `alike` finds that
+    /// its state hash differs.
     fn differed(&mut self, picture: &ClusterView) {
         let responses = picture.answers.values().flatten();
         let last = responses
@@ -160,7 +161,7 @@ impl AlarmList {
         }
     }
 
-    /// Checks the backups in the backup stores, as the leader has listed them.
+    /// Checks the registry's automatic backups, using the status that the leader reports for each backup store.
     fn automatic_backups(&mut self, picture: &ClusterView) {
         let stats = picture.best.vitals.clone().unwrap_or_default();
         if stats.backup_store_needed {
@@ -293,7 +294,7 @@ impl AlarmList {
                 "check what else uses the disk; docs/runbooks/RegistryDiskSlow.md",
             );
         }
-        // A full disk also prevents snapshots, and is already reported.
+        // Skip this alarm if the disk is full. A full disk also prevents snapshots, and it was reported above.
         if stats.snapshot_owed && !stats.disk_full {
             let what = "cannot write a snapshot, so its Raft log keeps growing".to_owned();
             let fix = "its log says why; docs/runbooks/RegistrySnapshotOwed.md";

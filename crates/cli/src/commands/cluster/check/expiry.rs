@@ -48,8 +48,9 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     Ok(holders)
 }
 
-/// False for sign-in sessions and API tokens, which are meant to expire, and for the identity that `reeve psql`
-/// enrolls again by itself.
+/// Whether the expiry of this identity's certificate should be reported. Sign-in sessions and API tokens are excluded,
+/// because they are meant to expire. The identity of `reeve psql` is excluded too, because that command enrolls again
+/// automatically.
 fn is_enrolled(id: &str) -> bool {
     !matches!(id.split('/').nth(3), Some("sso" | "token")) && !sql_identity::has_id(id)
 }
@@ -68,7 +69,8 @@ impl Holder {
         let time = |time: Option<prost_types::Timestamp>| SystemTime::try_from(time?).ok();
         let role = principal.role();
         let recorded = time(principal.certificate_issue_time).zip(time(principal.certificate_expire_time));
-        // The first admin's certificate is made before there is a registry to record it.
+        // The first admin's certificate is issued before the registry exists, so its validity period is not recorded.
+        // Estimate the period from the principal's creation time.
         let created = time(principal.create_time).filter(|_| role == v1::Role::Admin);
         let (issued, expires) = recorded.or(created.map(|created| (created, created + PERSON_TTL)))?;
         (!principal.revoked && is_enrolled(&principal.id)).then_some(Holder {

@@ -67,8 +67,8 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     })
 }
 
-/// Checks that the acting agent of an external group can use the group's server. Standbys are not checked, because the
-/// provider that runs the server handles failover.
+/// Checks an external group, whose PostgreSQL server is run by a provider. The group's acting agent (the one that is
+/// not a spare) must be able to use that server. Standbys are not checked, because the provider handles failover.
 fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
     let name = &agent.name;
     let (level, kind, what) = match agent.state.as_str() {

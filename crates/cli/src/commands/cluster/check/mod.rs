@@ -42,8 +42,8 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
         &["no_primary", "no_safe_standby", "group_unchecked"],
     ),
 ];
-/// How many times at most the nodes are polled until all report the same revision. There is a limit because their
-/// revisions rarely match while the cluster takes writes.
+/// The nodes are polled until they all report the same revision, but at most this many times. The limit is needed
+/// because their revisions rarely match while the cluster is processing writes.
 const POLLS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -27,7 +27,7 @@ pub struct Recover {
     /// The surviving node's data folder; that node must be stopped
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The survivor's CLUSTER/ID, to recover even if the end of its log is lost
+    /// Recover even if the end of the log is lost; give the surviving node's CLUSTER/ID
     ///
     /// On a terminal, the command prompts for this value when it is needed.
     #[arg(long, value_name = "CLUSTER/ID")]
@@ -73,7 +73,8 @@ pub fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     restore::from(&SourceArgs::file(&file), args.new_cluster, session)
 }
 
-/// Reports the flushed log entries that the folder has lost, and requires a confirmation to continue without them.
+/// Reports which log entries were flushed to disk but are missing from the data folder. Fails unless the user confirms
+/// that the recovery should continue without those entries.
 fn agree(
     args: &Recover,
     output: &JsonOutput,

@@ -1,4 +1,4 @@
-//! Streams one hospital's visits to a billing service, and switches the primary over while new visits are written.
+//! Streams one hospital's visits to a billing service. While new visits are written, a switchover replaces the primary.
 //!
 //! The service is a real HTTP endpoint. The stage compares the visits that the service received with the visits in the
 //! hospital's database.

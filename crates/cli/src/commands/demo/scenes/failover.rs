@@ -74,7 +74,8 @@ impl Demo {
         Ok(())
     }
 
-    /// Creates a writer. It gets a table of its own, so that this stage works with any schema.
+    /// Creates a writer, and a separate table for its rows, so that this stage does not depend on the hospital's
+    /// schema.
     async fn writer<'a>(&'a self, hospital: &'a Hospital) -> Result<Writer<'a>> {
         let table = "CREATE SCHEMA reeve_demo; CREATE TABLE reeve_demo.write (id bigint PRIMARY KEY); \
                      GRANT USAGE ON SCHEMA reeve_demo TO PUBLIC; GRANT SELECT, INSERT ON reeve_demo.write TO PUBLIC";

@@ -123,8 +123,8 @@ async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     tokio::time::timeout(TIMEOUT, connecting).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
-/// The name to print for a database. The other hospital's database is named by its tenant id, so the hospital's slug
-/// is printed instead.
+/// The name to print for a database. The real name of the other hospital's database is its tenant id, which is hard to
+/// recognize. For that database, this function returns the hospital's slug.
 fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
     if database == other.tenant { &other.slug } else { database }
 }

@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The first patient number of this stage. Each stage uses its own range of numbers.
 const ROWS_FROM: usize = 500_000;
 
-/// Statistics of the services' requests.
+/// Statistics of the requests that this stage sends as load.
 #[derive(Default)]
 pub(crate) struct RequestStats {
     requests: AtomicU64,

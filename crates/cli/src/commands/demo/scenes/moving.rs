@@ -114,8 +114,8 @@ impl Demo {
         Ok(status)
     }
 
-    /// Each request resolves the hospital by its domain and admits a patient. There are no retries: the first failure
-    /// ends the demo.
+    /// Sends requests until the stage ends. Each request resolves the hospital by its domain and inserts a patient. A
+    /// failed request is not retried, and ends the demo.
     async fn send_requests(&self, hospital: &Hospital, requests: &Requests) -> Result<()> {
         while !requests.is_over.get() {
             let number = FIRST_NUMBER + requests.begun.replace(requests.begun.get() + 1);

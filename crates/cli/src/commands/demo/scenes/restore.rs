@@ -1,4 +1,5 @@
-//! Deletes one hospital's patients and restores its database to one second earlier, while other hospitals keep writing.
+//! Deletes one hospital's patients, and then restores its database to one second before the deletion. The other
+//! hospitals keep writing meanwhile.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -96,7 +97,7 @@ impl Demo {
         Ok(sqlx::query_as(DIGEST).fetch_one(&pool).await?)
     }
 
-    /// Returns only if a write fails.
+    /// Keeps writing patients to the hospital's database. Returns only if a write fails.
     async fn keep_writing(&self, hospital: &Hospital, written: &Cell<usize>) -> Result<()> {
         let pool = patients::pool(&self.service, hospital).await?;
         for number in FIRST_NUMBER.. {

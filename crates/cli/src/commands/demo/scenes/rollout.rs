@@ -58,7 +58,8 @@ impl Demo {
         }
         let changed = self.hospitals_with_column().await?;
         ensure!(changed == total, "{changed} of {total} hospitals were migrated");
-        // The rollout also migrates the hospitals that earlier stages added, so `migrated` can exceed `total`.
+        // `migrated` can exceed `total`. Earlier stages created extra hospitals that are not in `self.hospitals`, and
+        // the rollout migrates those hospitals too.
         let migrated: u32 = done.waves.iter().map(|wave| wave.done_count).sum();
         let failed = done.tenants.len();
         ensure!(failed == 0, "{:?}", done.tenants);

@@ -12,11 +12,12 @@ const NAMES_SHOWN: usize = 5;
 
 /// Runs `reeve dev --postgres URL --clean`.
 ///
-/// A fleet that used `--persist` counts as abandoned when its folder is missing. The user may just have moved the
-/// folder, so such a fleet is removed only with `force`.
+/// A fleet that used `--persist` counts as abandoned when its folder is missing. However, the user may have moved the
+/// folder rather than deleted it. So the databases and roles of such a fleet are removed only with `force`.
 pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
     let server = super::log_in(url).await?;
-    // A killed run's agent may still be running, and would create its objects again.
+    // If an earlier run was killed, its agent may still be running. Stop that agent first, or it would recreate the
+    // databases and roles that are dropped below.
     reeve_local::stop_orphans()?;
     let mut session = server.connect().await?;
     let abandoned = abandoned(&server, &mut session).await?;
@@ -70,7 +71,8 @@ pub(super) fn some_of(names: &[String]) -> String {
     }
 }
 
-/// The abandoned runs that have objects in this server. For a run that used another server, prints a note.
+/// Returns the abandoned runs that have databases or roles in this server. Prints a note for each abandoned run that
+/// used another server.
 async fn abandoned(
     server: &UserServer,
     session: &mut PgConnection,

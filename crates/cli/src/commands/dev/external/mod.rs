@@ -1,4 +1,5 @@
-//! The external group of `reeve dev --external` and `reeve dev --postgres`.
+//! Sets up the external group for `reeve dev --external` and `reeve dev --postgres`. An external group uses a
+//! PostgreSQL server that Reeve does not manage.
 
 mod cleanup;
 mod objects;
@@ -83,7 +84,8 @@ impl External {
         Ok(Some(external))
     }
 
-    /// Adds the group and its agent to the fleet, with the names that a Reeve-managed group of this region would have.
+    /// Adds the group and its agent to the fleet. Both are named `REGION-1`, as they would be for a Reeve-managed
+    /// group.
     pub(super) async fn attach(&mut self, fleet: &mut Fleet, region: &str) -> Result<()> {
         let begun = Instant::now();
         let cluster = fleet.api().cluster().get_cluster(GetClusterRequest::default()).await?;

@@ -24,8 +24,8 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
 const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
     WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
-/// Lists the cluster's roles with the marker role last, so that the marker role is dropped last. If a removal fails
-/// halfway, the next attempt needs the marker role to find the remaining roles.
+/// Lists the cluster's roles in the order in which they are dropped. The marker role comes last, because if a removal
+/// fails halfway, the next attempt needs the marker role to find the remaining roles.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
 /// Ends the sessions of the cluster's roles. Also ends the agent's sessions, which may still be running a statement.
 const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
@@ -50,12 +50,12 @@ impl Objects {
     pub(super) async fn remove(session: &mut PgConnection, cluster_id: &str) -> Result<Objects, Failure> {
         select(session, END_SESSIONS, cluster_id).await?;
         let found = Objects::find(session, cluster_id).await?;
-        // This also drops a database's replication slots.
+        // `DROP DATABASE` also drops the database's replication slots.
         for database in &found.databases {
             execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;
         }
-        // This does not run `DROP OWNED`. If these roles own objects in the user's own databases, the user must
-        // remove those objects.
+        // The roles are dropped without `DROP OWNED`. If a role owns objects in one of the user's databases, `DROP
+        // ROLE` fails until the user has removed those objects.
         for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
             execute(session, format!("DROP ROLE IF EXISTS {}", roles.join(", "))).await?;
         }
@@ -75,7 +75,8 @@ impl Objects {
         self.databases.is_empty() && self.roles.is_empty()
     }
 
-    /// All names, databases first. A tenant's database and its group role share a name, which is listed only once.
+    /// All names, databases first. A tenant's database has the same name as one of the tenant's roles. Such a name is
+    /// listed only once.
     pub(super) fn names(&self) -> Vec<String> {
         let roles = self.roles.iter().filter(|role| !self.databases.contains(role));
         self.databases.iter().chain(roles).cloned().collect()

@@ -52,7 +52,8 @@ pub(super) struct Run {
     pub persist: Option<PathBuf>,
 }
 
-/// A run's record, locked so that other processes do not consider the run abandoned.
+/// A run's record, and a lock on the record's file. While the lock is held, other processes do not consider the run
+/// abandoned.
 pub(super) struct LockedRun {
     pub run: Run,
     path: PathBuf,

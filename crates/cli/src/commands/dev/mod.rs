@@ -23,7 +23,7 @@ use crate::connect::login::sql_context;
 use crate::context_file::{self, Contexts};
 use crate::failure::Failure;
 
-/// The name of the CLI context through which `reeve`, run in another terminal, reaches this fleet.
+/// The name of this fleet's CLI context. `reeve` commands in other terminals use the context to reach the fleet.
 const CONTEXT: &str = "dev";
 /// The point-in-time recovery window, in days.
 pub(crate) const PITR_DAYS: u32 = 7;

@@ -12,7 +12,7 @@ use reeve_schema::{Folder, Layout, Options};
 use crate::commands::schema::{PushOptions, layout_parser, push_folder};
 use crate::failure::Failure;
 
-/// The channel of a folder that was given without a name.
+/// The channel name to use if `--schema` gives only a folder.
 const DEFAULT_CHANNEL: &str = "app";
 /// How long to retry a push.
 /// A fleet persisted by an earlier release refuses pushes until it raises its cluster version.
@@ -32,7 +32,7 @@ pub struct FolderArgs {
     /// The layout of the first --schema, instead of the detected one
     #[arg(long, requires = "schema", value_parser = layout_parser(), ignore_case = true)]
     layout: Option<Layout>,
-    /// SQL to run once in each new tenant of the first --schema, a file or a folder
+    /// A file or folder of SQL to run once in each new tenant of the first --schema
     #[arg(long, requires = "schema", value_name = "PATH")]
     seed: Option<PathBuf>,
 }

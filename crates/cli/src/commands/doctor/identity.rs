@@ -24,7 +24,7 @@ const KEY: &str = "the key can be read";
 const KEY_MODE: &str = "only you can read the key";
 const MATCH: &str = "the certificate, key and root certificate match";
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate gets a warning when it expires within this time and more than half of its lifetime has passed.
+/// The check warns if a certificate expires within this time and is past the middle of its lifetime.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
 const ROOT_SOON: Duration = Duration::from_secs(90 * 86_400);
 
@@ -117,7 +117,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         let message = format!("it is not valid for another {}", length(early));
         return Check::failed(kind, question, message, "correct this machine's clock, or wait");
     }
-    // Certificates are backdated by `SKEW`, which does not count as lifetime.
+    // Certificates are backdated by `SKEW`, so subtract `SKEW` from the lifetime.
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
     let message = format!("{} left", length(left));
     match left < soon.min(life.saturating_sub(SKEW) / 2) {

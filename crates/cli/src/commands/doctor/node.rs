@@ -156,8 +156,8 @@ fn story(error: &Error) -> (String, &'static str) {
     }
 }
 
-/// Checks API access, the clock and the version. If the user's role may not read the node's status, the clock and
-/// version checks have the result `Level::Note`.
+/// Checks API access, the clock and the version. If the user's role is not allowed to read the node's status, the
+/// clock check and the version check report `Level::Note`.
 async fn check_api(address: &str, credentials: &Credentials) -> Result<Vec<Check>, Check> {
     let failed = |failure: Failure| {
         let message = [failure.what, failure.why].into_iter().filter(|part| !part.is_empty());

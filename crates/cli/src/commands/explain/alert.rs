@@ -1,4 +1,4 @@
-//! Explains an alert by its name, from the index of the runbooks.
+//! Explains an alert by looking up its name in the index of the runbooks.
 
 use serde::Serialize;
 

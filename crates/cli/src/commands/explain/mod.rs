@@ -1,4 +1,5 @@
-//! `reeve explain`: prints the meaning of an error reason and how to fix it, or an alert's runbook.
+//! `reeve explain`: prints what an error reason means and how to fix the error. For an alert, it prints the symptom
+//! and the path of the runbook.
 
 mod alert;
 mod operation;

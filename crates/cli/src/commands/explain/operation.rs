@@ -22,7 +22,7 @@ pub(super) fn codes() -> Vec<OperationReason> {
     rows(CODES).collect()
 }
 
-/// Looks up a code or a SQLSTATE. A SQLSTATE without a row of its own is explained by its class.
+/// Looks up a code or a SQLSTATE. A SQLSTATE that is not in `SQLSTATES` gets the explanation of its class.
 pub(super) fn find(wanted: &str) -> Option<OperationReason> {
     let mut listed = rows(CODES).chain(rows(SQLSTATES));
     listed.find(|row| row.reason == wanted).or_else(|| by_class(wanted))

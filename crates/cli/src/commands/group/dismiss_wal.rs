@@ -1,5 +1,5 @@
-//! `reeve group dismiss-wal`: stops reporting a member's diverged WAL, which holds commits that the new primary never
-//! received.
+//! `reeve group dismiss-wal`: makes Reeve stop reporting a member's diverged WAL. Diverged WAL holds commits that the
+//! new primary never received.
 
 use clap::Args;
 use reeve_client::v1::manage_replication_request::Action;

@@ -43,12 +43,12 @@ pub struct Pause {
 pub struct Resume {
     /// The group's name
     group: String,
-    /// Restore a primary that went back in time to the end of its WAL archive
+    /// If the primary went back in time, restore it to the end of its WAL archive
     ///
     /// The host needs space for a second copy of the data, and keeps the former data directory.
     #[arg(long, group = "choice")]
     replay: bool,
-    /// Open a primary that went back in time as it is, and give up the later commits
+    /// If the primary went back in time, open it without the commits that it lost
     #[arg(long, group = "choice")]
     from_here: bool,
     /// The group's name, to confirm --replay or --from-here; prompted for on a terminal
@@ -168,7 +168,7 @@ impl Change<'_> {
         }
     }
 
-    /// Prints the group with this status. In a dry run, `would` describes the change.
+    /// Prints the group and its replication `status`. In a dry run, `would` describes the change.
     pub(super) async fn print(
         &self,
         session: &Session,
@@ -180,8 +180,8 @@ impl Change<'_> {
         };
         let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
         let replication = Some(match self.trial.dry_run && !is_setting {
-            // In a dry run, show the current state instead of the response. The response describes the moment just
-            // after the change would begin, and at that moment even a healthy group looks broken.
+            // In a dry run, show the current state instead of the response. The response describes the group as if
+            // the change had just begun, and in the middle of a change even a healthy group looks broken.
             true => Replication::from(&ReplicationStatus {
                 durability: status.durability,
                 ..super::status::replication(session, self.group).await?

@@ -222,7 +222,7 @@ pub async fn all(session: &Session, region: &str) -> Result<Groups, Failure> {
     list(session, region, None).await
 }
 
-/// Like [`all`], with a read level.
+/// Like [`all`], but lets the caller choose the read level, such as linearizable or stale.
 pub async fn list(session: &Session, region: &str, read: Option<v1::ReadLevel>) -> Result<Groups, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {

@@ -1,4 +1,4 @@
-//! `reeve group offline`: lets a group's site work while it is cut off from the registry.
+//! `reeve group offline`: lets a group and the services at its site keep working while they cannot reach the registry.
 
 use std::time::Duration;
 

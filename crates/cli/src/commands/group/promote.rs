@@ -142,7 +142,8 @@ pub(super) async fn primary(session: &Session, group: &str) -> Result<String, Fa
     Ok(super::get(group, session).await?.map(|group| group.primary).unwrap_or_default())
 }
 
-/// Shows the candidates and asks for a confirmation, if commits may be lost or the primary moves to another region.
+/// If commits may be lost or the new primary is in another region, shows the standbys that could be promoted and asks
+/// the user to confirm.
 fn review_risk(
     args: &Promotion,
     change: &Change,

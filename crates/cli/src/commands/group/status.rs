@@ -27,7 +27,7 @@ pub async fn replication(session: &Session, group: &str) -> Result<v1::Replicati
     fetch(session, session.ask(request_for(group))).await
 }
 
-/// Like [`replication`], without a long wait for a leader.
+/// Like [`replication`], but waits only briefly if the registry has no leader.
 pub async fn replication_now(session: &Session, group: &str) -> Result<v1::ReplicationStatus, Failure> {
     fetch(session, brief(session, request_for(group))).await
 }
@@ -53,9 +53,9 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
         Ok(group) if group.external.is_some() => return session.print(&group),
-        // A group with one member normally has no replication to show. But after the registry is restored, the group
-        // may be waiting for a standby that the registry no longer knows. Errors are ignored, because an older
-        // registry does not implement this call.
+        // A group with one member normally has no replication to show. But if the registry was restored from a
+        // backup, the group may be waiting for a standby that is missing from that backup. Errors are ignored,
+        // because an older registry does not implement `GetReplication`.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());

@@ -11,8 +11,8 @@ use crate::session::Session;
 const POLL: Duration = Duration::from_millis(200);
 /// After this time, the command prints the name of the agent that it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// How long to wait for a former primary to rejoin as a standby. Rejoining can take much longer if it needs a rewind
-/// or a clone. The command then stops waiting, because the promotion has already succeeded.
+/// How long to wait for a former primary to rejoin as a standby. A member that needs a rewind or a new clone can take
+/// much longer. The command does not wait that long, because the promotion has already succeeded.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Fetches the group's settings and their current state.
@@ -86,7 +86,8 @@ pub(super) async fn for_replication(
     interruptible(session, group, "get", polling).await
 }
 
-/// Waits briefly for a former primary to stream again, so that it is ready for the next switchover. Never fails.
+/// Waits briefly until a former primary streams from the new primary, so that another switchover can follow. After an
+/// error or a timeout, returns `status` unchanged.
 pub(super) async fn for_rejoin(
     session: &Session,
     group: &str,

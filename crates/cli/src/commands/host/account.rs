@@ -1,4 +1,5 @@
-//! Saves identities and contexts for the person who runs the command. Under sudo, that person is not root.
+//! Saves identities and contexts for the person who runs the command. Under sudo, the files are saved for the user who
+//! ran sudo, not for root.
 
 use std::env;
 use std::fs;
@@ -57,9 +58,9 @@ impl Account {
         Ok(Contexts::load(&self.context_file)?.contexts.remove(cluster))
     }
 
-    /// Copies the admin's identity and the root key from a cluster's folder, and makes that identity the current
-    /// context. `reeve host invite node` reads the copy of the root key. A different key that is already there is kept
-    /// under another name.
+    /// Copies the admin's identity and the root key from `from` into the person's folder for the cluster, and makes
+    /// that identity the current context. The root key is copied because `reeve host invite node` needs it. If the
+    /// person's folder already holds a different root key, the old key is kept under another name.
     pub(crate) fn save_admin(&self, cluster: &str, from: &Path, node: String) -> Result<Context, Failure> {
         let folder = self.folder(cluster);
         let (source, saved) = (IdentityFiles::admin(from), IdentityFiles::admin(&folder));

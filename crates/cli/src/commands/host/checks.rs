@@ -25,7 +25,8 @@ pub(super) fn resolve(host: &str) -> Result<Vec<IpAddr>, Failure> {
     Ok(found.map(|address| address.ip()).collect())
 }
 
-/// Checks that a service can listen on the address. `flag` chooses another port.
+/// Checks that a service can listen on the address. `flag` is the command-line flag that the error suggests for
+/// choosing another port.
 pub(super) fn port(address: SocketAddr, flag: &str) -> Result<(), Failure> {
     let Err(error) = TcpListener::bind(address) else {
         return Ok(());
@@ -68,7 +69,8 @@ pub(super) fn writable(folder: &Path) -> Result<(), Failure> {
     access.map_err(|error| Failure::error(what, error.to_string()))
 }
 
-/// Checks that other users can enter every folder above `path`. A root agent runs PostgreSQL as another user.
+/// Checks that other users can enter every folder above `path`. This matters because an agent that runs as root starts
+/// PostgreSQL as another user.
 pub(super) fn reachable(path: &Path) -> Result<(), Failure> {
     let is_closed =
         |above: &&Path| above.metadata().is_ok_and(|found| found.is_dir() && found.mode() & 0o001 == 0);

@@ -81,14 +81,15 @@ pub struct ExternalServer {
     /// The table `[external]`, without `ca_file`.
     pub settings: Table,
     pub ca_pem: String,
-    /// The parts of the URL that have no effect.
+    /// The parts of the URL that the agent ignores.
     pub unused: Vec<&'static str>,
 }
 
 impl ExternalArgs {
     /// Builds the external server's details from the flags. Returns `None` for an agent with its own PostgreSQL.
     ///
-    /// `flag` is the name that the command gives to the flag with the URL.
+    /// `flag` is the name of the URL's flag, for error messages. It is `--external` or `--postgres`, depending on the
+    /// command.
     pub fn server(&self, flag: &str) -> Result<Option<ExternalServer>, Failure> {
         let vault = self.vault()?;
         let Some(url) = &self.external else {
@@ -138,7 +139,8 @@ impl ExternalArgs {
         })
     }
 
-    /// Returns the key and value of the `[external]` setting from which the agent learns where to find the password.
+    /// Returns the key and value of the `[external]` setting that names the password's source: a file, an environment
+    /// variable or Vault.
     fn password_source(&self, vault: Option<Table>) -> Result<(&'static str, Value), Failure> {
         let is_pipe = |path: &str| path == "/dev/stdin" || path.starts_with("/dev/fd/");
         let is_variable = |name: &str| {

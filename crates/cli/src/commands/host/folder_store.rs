@@ -18,7 +18,8 @@ use super::process::systemctl;
 use crate::failure::Failure;
 
 const NODE_FOLDERS: [&str; 2] = ["audit", reeve_domain::backup::registry::FOLDER];
-/// The agent creates these folders itself, because their presence shows that the store is mounted.
+/// The agent's subfolders. Their presence is taken as proof that the store is mounted, so this module leaves it to the
+/// agent to create them.
 const AGENT_FOLDERS: [&str; 3] = ["instances", "keys", "tenants"];
 /// The folders that the systemd units hide from the services, or make read-only.
 const PROTECTED: [&str; 9] =
@@ -58,9 +59,9 @@ pub(super) fn check(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), 
     })
 }
 
-/// Creates the folder if it is missing, gives Reeve's subfolders to the services' users, and lets their units write
-/// there. The folder itself goes to the agent's user only if it holds nothing but a store. A running node is
-/// restarted.
+/// Creates the folder if it is missing, makes each service's user the owner of that service's subfolders, and lets the
+/// systemd units write to the folder. The agent's user may become the owner of the folder itself, but only if the
+/// folder holds nothing but a store. A running node is restarted.
 pub(super) fn share(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), Failure> {
     let failed = |path: &Path| format!("cannot prepare {} for the services", path.display());
     let open_to_all = || fs::set_permissions(folder, Permissions::from_mode(0o755));
@@ -83,7 +84,7 @@ pub(super) fn share(folder: &Path, node: &Layout, agent: &Layout) -> Result<(), 
         let given = chown(folder, Some(agent_ids.0), Some(agent_ids.1)).and_then(|()| open_to_all());
         given.with_context(|| failed(folder))?;
     }
-    // The unit of an agent with its own PostgreSQL can already write to the folder.
+    // An agent with its own PostgreSQL needs no drop-in, because its systemd unit already allows writes to the folder.
     for service in [node.service, agent.service].into_iter().filter(|service| *service != Service::Agent) {
         add_drop_in(service, folder)?;
     }
@@ -102,12 +103,14 @@ fn holds_only_a_store(folder: &Path) -> bool {
     entries.all(|entry| entry.file_name().to_str().is_some_and(is_ours))
 }
 
-/// Gives a folder and its content to a user. A store that another machine wrote may belong to other user ids.
+/// Makes a user the owner of a folder and its content. The content needs this too, because it may have been written by
+/// another machine with different user ids.
 fn give(folder: &Path, (uid, gid): (u32, u32)) -> anyhow::Result<()> {
     if fs::symlink_metadata(folder)?.uid() == uid {
         return Ok(());
     }
-    // `chown -R -P` follows no symbolic link. It changes the folder itself last, so an interrupted run is repeated.
+    // `chown -R -P` follows no symbolic link, and changes the folder itself last. So if it is interrupted, the next
+    // call still sees the old owner above and runs `chown` again.
     let output = Command::new("chown").args(["-R", "-P", &format!("{uid}:{gid}")]).arg(folder).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{}", errors.lines().next().unwrap_or_default());
@@ -116,7 +119,7 @@ fn give(folder: &Path, (uid, gid): (u32, u32)) -> anyhow::Result<()> {
 
 fn add_drop_in(service: Service, folder: &Path) -> Result<(), Failure> {
     let (unit, text) = (service.name(), drop_in(folder));
-    // Each store has its own file, so a second store does not take the access to the first away.
+    // Each store has its own drop-in file, so adding a second store does not remove access to the first store.
     let id = hex::encode(&Sha256::digest(folder.as_os_str().as_encoded_bytes())[..4]);
     let path = Path::new("/etc/systemd/system").join(format!("{unit}.service.d/store-{id}.conf"));
     if read_if_exists(&path)?.is_none() {
@@ -126,7 +129,8 @@ fn add_drop_in(service: Service, folder: &Path) -> Result<(), Failure> {
     reloaded.map_err(|why| Failure::error(format!("{unit} does not use {} yet", path.display()), why))
 }
 
-/// The `-` lets the service start while the folder is missing.
+/// Returns the text of the systemd drop-in. The `-` before the path lets the service start even if the folder is
+/// missing.
 fn drop_in(folder: &Path) -> String {
     format!(
         "# Written by Reeve. Lets the service write to a backup store.\n[Unit]\nAfter=remote-fs.target\n\n\

@@ -25,8 +25,8 @@ use crate::session::{Session, duration};
 
 /// How long to wait for a response from a cluster that may not exist yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// When a standby is invited, how long the command waits for a new group's primary to report that PostgreSQL has
-/// started.
+/// How long to wait for a new group's primary to report that PostgreSQL has started. A standby cannot be invited
+/// before that report.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -301,7 +301,7 @@ pub(super) struct NewAgent {
     /// The address for probes and metrics.
     pub http: String,
     pub allow: Vec<Cidr>,
-    /// The folder with PostgreSQL's programs. `None`: the newest version that is installed.
+    /// The folder with PostgreSQL's programs. If `None`, the agent uses the newest installed version.
     pub bin_dir: Option<PathBuf>,
     pub external: Option<ExternalServer>,
 }

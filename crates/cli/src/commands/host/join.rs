@@ -25,7 +25,7 @@ use crate::session::Session;
 
 const INVITATION_BYTES_MAX: u64 = 1 << 20;
 const CONFIG_HEADER: &str = "# Written by Reeve. You may edit it; it is never overwritten.\n";
-/// The keys in which an existing configuration must match the invitation. If any of them differs, the join fails.
+/// These keys must have the same values in an existing configuration and in the invitation. Otherwise the join fails.
 const IDENTIFYING: [&str; 9] = [
     "cluster",
     "advertise.api",
@@ -108,8 +108,8 @@ pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Sessio
         host.keep_root_key(root_key)?;
     }
     // An external agent checks its server during the join, so the configuration and the server's CA must be on disk
-    // first. `on_trial` lists the files to remove if the join fails. Otherwise they would conflict with a corrected
-    // invitation.
+    // first. `on_trial` lists the files to remove if the join fails. If those files stayed, they would conflict with
+    // a corrected invitation.
     let mut on_trial = Vec::new();
     if let Role::ExternalAgent { server_ca, .. } = &invitation.role {
         on_trial.extend(host.keep_server_ca(server_ca, is_new)?);
@@ -134,8 +134,9 @@ pub(super) fn install(layout: &Layout, invitation: &Invitation, session: &Sessio
     Ok(is_member)
 }
 
-/// Installs a cluster's first node from the folder `from`, which holds its certificate and its data. The data is put
-/// in place last, so a node that has data is complete. Existing data is left alone.
+/// Installs a cluster's first node from the folder `from`, which holds the node's certificate and data. The data
+/// folder is put in place last. So if that folder exists, the installation is complete, and this function does
+/// nothing.
 pub(super) fn install_node(
     layout: &Layout,
     settings: &Table,
@@ -221,7 +222,8 @@ impl Host {
         Ok((Host { layout: layout.clone(), program, config }, is_new))
     }
 
-    /// Copies a file or a folder, and syncs the copy. The current user reads, and the service's user writes.
+    /// Copies a file or a folder, and syncs the copy to disk. The source is read as the current user, and the copy is
+    /// written as the service's user.
     fn copy(&self, from: &Path, to: &Path) -> Result<(), Failure> {
         let failed = || format!("cannot copy {} to {}", from.display(), to.display());
         if !from.is_dir() {
@@ -262,9 +264,9 @@ impl Host {
         Ok(identity.load().is_ok() && !identity.has_expired())
     }
 
-    /// Checks that the agent can create a PostgreSQL instance, if the data directory holds none. Fails if the agent is
-    /// its group's primary, or if the address or port is unavailable. This check runs before the join uses up the
-    /// token.
+    /// If the data directory holds no PostgreSQL instance, checks that the agent may create one. A group's primary may
+    /// not, because it must not rejoin with an empty data directory. The check also fails if the address or port is
+    /// unavailable. It runs before the join uses up the token.
     fn check_postgres(&self, role: &Role) -> Result<(), Failure> {
         let Role::Agent { is_primary, .. } = role else {
             return Ok(());

@@ -135,8 +135,8 @@ impl Layout {
         }
     }
 
-    /// Creates the state folder. An existing folder is given to the service's user only if it is empty, for example a
-    /// newly mounted volume.
+    /// Creates the state folder, owned by the service's user. If the folder already exists, its owner is changed only
+    /// if the folder is empty, as a newly mounted volume is.
     pub fn make_state_dir(&self) -> anyhow::Result<()> {
         let dir = &self.state_dir;
         let make = || {
@@ -153,7 +153,8 @@ impl Layout {
         make().with_context(|| format!("cannot create {}", dir.display()))
     }
 
-    /// Creates the configuration's folder if it is missing. The service's user can enter it whatever the umask is.
+    /// Creates the configuration's folder if it is missing. The new folder gets mode 0755 regardless of the umask, so
+    /// that the service's user can enter it.
     pub fn make_config_dir(&self) -> anyhow::Result<()> {
         self.config.parent().map_or(Ok(()), make_open_dir)
     }
@@ -165,7 +166,8 @@ impl Layout {
     }
 }
 
-/// Creates a folder if it is missing. Other users can enter it whatever the umask is.
+/// Creates a folder if it is missing. The new folder gets mode 0755 regardless of the umask, so that other users can
+/// enter it.
 pub fn make_open_dir(dir: &Path) -> anyhow::Result<()> {
     if dir.exists() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Checks the server of `--postgres` before anything is started, and opens sessions on it.
+//! Checks the server that `--postgres` names before the fleet starts, and opens sessions on that server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ const INVALID_PASSWORD: &str = "28P01";
 
 const STATE: &str = "SELECT current_setting('server_version_num')::int / 10000, \
     pg_is_in_recovery() OR current_setting('transaction_read_only')::bool";
-/// Returns one statement for each privilege that the account lacks. Running the statement grants the privilege. `$1`
-/// is appended to each `GRANT` statement.
+/// For each privilege that the account lacks, this query returns a statement that grants the privilege. `$1` is
+/// appended to each `GRANT` statement.
 const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, LATERAL (VALUES \
         ('ALTER ROLE %I CREATEROLE;', rolcreaterole), ('ALTER ROLE %I CREATEDB;', rolcreatedb), \
         ('ALTER ROLE %I INHERIT;', rolinherit), ('GRANT pg_monitor TO %I%s;', pg_has_role('pg_monitor', 'USAGE')), \
@@ -34,7 +34,7 @@ const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, 
 const OPEN_DATABASES: &str = "SELECT datname::text FROM pg_database \
     WHERE datallowconn AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1";
 
-/// The server of `--postgres`, with the account that the URL names.
+/// The server and the account that the `--postgres` URL names.
 pub(super) struct UserServer {
     pub url: ServerUrl,
     pub password: Zeroizing<String>,

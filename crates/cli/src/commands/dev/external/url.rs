@@ -24,7 +24,7 @@ pub(super) struct ServerUrl {
     pub database: Option<String>,
     pub password: Option<Zeroizing<String>>,
     pub ca_file: Option<PathBuf>,
-    /// The names of the parameters that have no effect.
+    /// The names of the URL parameters that Reeve ignores.
     pub ignored: Vec<String>,
 }
 

@@ -133,8 +133,8 @@ fn without_position(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Fails if a setting that was just set is rejected, overridden or unsupported on a member. A setting that only needs
-/// a restart is not a failure.
+/// Fails if any member reports one of the new values as rejected or overridden, or if a member's agent is too old to
+/// apply settings. A value that only needs a restart is not a failure.
 fn verdict(config: &GroupConfig) -> Result<(), Failure> {
     let group = &config.group;
     for (member, setting) in config.rows().filter(|(_, setting)| setting.wanted.is_some()) {

@@ -47,7 +47,7 @@ pub enum State {
     /// The agent has not reported on this value yet.
     Waiting,
     Unsupported,
-    /// The agent has stopped sending heartbeats since it reported on this value.
+    /// The agent reported on this value, but then stopped sending heartbeats.
     Unknown,
 }
 
@@ -120,9 +120,9 @@ impl Member {
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
-            // The member's report is current if it covers the revision that last changed the setting. That revision
-            // is unknown for a setting that is absent from the configuration. The latest change may have unset the
-            // setting, so use the latest revision.
+            // The member's report is current if its revision is at least the revision that last changed the setting.
+            // If the setting is absent from the configuration, we do not know when it last changed. The latest change
+            // may have unset the setting, so compare with the latest revision.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,

@@ -56,7 +56,7 @@ struct Outcome {
     database_bytes: Option<u64>,
     #[serde(flatten)]
     plan: Plan,
-    /// The pause that was observed.
+    /// How long the move actually paused the tenant.
     paused_ms: Option<u64>,
     moved: bool,
     operation: String,

@@ -1,5 +1,5 @@
 //! `reeve group progress` and `reeve group cancel`, and the code that waits for an evacuation. An evacuation is a
-//! drain, an upgrade or a recovery of a group, and is run by the registry.
+//! drain, an upgrade or a recovery of a group. The registry runs the evacuation.
 
 pub(crate) mod drain;
 pub(crate) mod recover;
@@ -166,7 +166,8 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
 #[derive(Default)]
 struct RunningMoves {
     meter: Meter,
-    /// The last message printed for each tenant: why its move is offline, or what its switch waits for.
+    /// The last message printed for each tenant. The message explains why the move is offline, or why the tenant has
+    /// not yet switched to the finished copy.
     reported: BTreeMap<String, String>,
 }
 
@@ -213,7 +214,8 @@ pub(crate) fn method_of(tenant: &EvacuatedTenant) -> String {
     plain(tenant.method().as_str_name(), "METHOD_")
 }
 
-/// Fails with the exit code of the first tenant that was not moved. `what` completes the message "2 of 5 tenants …".
+/// Fails if any tenant's move or restore was refused, undone or skipped, or is stuck. The first such tenant determines
+/// the exit code. `what` completes the message "2 of 5 tenants …".
 fn verdict(evacuation: &Evacuation, what: &str) -> Result<(), Failure> {
     let exit = |tenant: &EvacuatedTenant| match tenant.state() {
         State::Refused => {

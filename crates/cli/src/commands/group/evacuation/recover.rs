@@ -71,15 +71,16 @@ struct Report {
 struct Outcome {
     tenant: String,
     recovered: bool,
-    /// The tenant was deleted or erased after the registry's backup, and was therefore not recovered.
+    /// True if the tenant was not recovered because it had been deleted or erased. The registry still listed the
+    /// tenant, because the registry was restored from a backup that is older than the deletion.
     deleted: bool,
     /// "server", "archive" or "backup".
     method: String,
     operation: String,
     /// The recovered tenant has everything that was committed by this time.
     data_time: String,
-    /// The longest period whose writes may be lost. It runs from `data_time` to `Report::last_seen`, or to the start
-    /// of the recovery if `last_seen` is unknown.
+    /// At most this many milliseconds of writes were lost. The period starts at `data_time`. It ends at
+    /// `Report::last_seen`, or at the start of the recovery if `last_seen` is unknown.
     lost_ms_at_most: Option<u64>,
     error: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -171,7 +172,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// Whether a group is fenced and none of its agents reports. False if the group cannot be fetched.
+/// Whether a group is fenced and all its agents have stopped reporting. False if the group cannot be fetched.
 ///
 /// A recent report does not prove that an agent is alive, because the agent may have stopped a moment later. So this
 /// function waits until an agent reports again, or until all agents have been silent for `AGENT_SILENT_MS`.

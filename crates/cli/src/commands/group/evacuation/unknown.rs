@@ -1,4 +1,5 @@
-//! Shows the databases that a recovery found in the WAL archive, and that the registry does not know.
+//! Output for unknown databases. A database is unknown if a recovery found it in the lost group's WAL archive, but the
+//! registry has no record of it on that group.
 
 use reeve_client::v1::{self, Evacuation};
 use serde::Serialize;
@@ -51,7 +52,8 @@ impl UnknownDatabases {
     }
 }
 
-/// The warning for an ended recovery that found unknown databases, or that did not look for them.
+/// The warning to print after a recovery has ended. There is a warning if the recovery found unknown databases. There
+/// is also a warning if the registry was restored from a backup and the recovery did not search the WAL archive.
 pub(crate) fn warning(recovery: &Evacuation) -> Option<String> {
     let group = &recovery.group;
     if !recovery.archive_listed {

@@ -25,7 +25,7 @@ pub struct GroupPolicy {
     pub maintenance_window: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_statement_threshold_ms: Option<u64>,
-    /// The members whose PostgreSQL was updated and has not restarted.
+    /// The members on which PostgreSQL was updated but has not been restarted since.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restart_pending: Vec<String>,
 }

@@ -29,13 +29,14 @@ pub struct Replication {
     /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The configured length of the primary's lease. An election waits for `lease_in_force_ms`, not for this value.
-    /// Just after the length is changed, `lease_in_force_ms` can still be the previous length.
+    /// The configured length of the primary's lease. The time that an election actually waits is `lease_in_force_ms`,
+    /// which can still be the previous length just after a change.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.
     pub problem: String,
-    /// The primary went back in time, and is closed. `problem` says what was found.
+    /// True if the primary is closed to clients because it went back in time, for example because its machine was
+    /// reverted to a snapshot. `problem` describes the evidence.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reverted: bool,
     pub paused_until: Option<String>,
@@ -53,7 +54,8 @@ pub struct MemberReplication {
     pub in_quorum: bool,
     pub readable: bool,
     pub unhealthy: bool,
-    /// The WAL that the member has not received. This field and the next two are `None` while no primary reports.
+    /// The amount of WAL that the member has not received. This field and the next two are `None` while no primary is
+    /// reporting its WAL position.
     pub lag_bytes: Option<u64>,
     pub replay_lag_bytes: Option<u64>,
     pub replay_lag_ms: Option<u64>,

@@ -4,7 +4,8 @@
 //! every round: scan ─► report at once ─► next scan, on schedule
 //!                           └─► when the worker is free: remove orphans ─► repair ─► probe a few ─► scan, report
 //! ```
-//! Work that may wait for a running step, a lock or the registry has its own task, so it never delays a scan.
+//! Removals, repairs and probes may have to wait for a running step, a lock or the registry. They run in a separate
+//! task, so they never delay a scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,11 +36,12 @@ const AFTER_REPAIR: Duration = Duration::from_millis(100);
 /// is then retried in a later round.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The delay between a promotion and the first scan. It gives the registry time to order interrupted steps again, so
-/// that the scan does not report their half-done work.
+/// The delay between a promotion and the first scan. It gives the registry time to resend the steps that the promotion
+/// interrupted, so that the scan does not report their half-done work.
 const AFTER_PROMOTION: Duration = Duration::from_secs(2);
 
-/// The tenants on this server, from the registry's signed records and the steps that have run here.
+/// The tenants on this server. The agent learns of them from the registry's signed records, and from the steps that
+/// have run here.
 pub struct HostedTenants {
     pub records: RecordWriter,
     pub executor: Arc<StepExecutor>,
@@ -119,8 +121,8 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
     loop {
         ticks.tick().await;
         while work.try_join_next().is_some() {}
-        // While a repair runs, a scan may see it half done. That scan's findings are reported,
-        // but start no further repair.
+        // A scan that runs during a repair may see the repair half done. So the agent reports that scan's findings,
+        // but starts no further repair for them.
         let free = worker.clone().try_lock_owned().ok();
         let accepted = scanner.checker.accepted_findings();
         let found = scanner.check().await;
@@ -147,8 +149,8 @@ impl Scanner {
             // A failed scan neither opens nor closes findings, so nothing is reported.
             Err(error) => {
                 warn!(%error, "the isolation check did not complete");
-                // The scan may have failed because an edited configuration file locks the agent out. So still check
-                // the files: the agent can repair them without a session.
+                // The scan may have failed because an edited configuration file locks the agent out. So check the
+                // configuration files anyway. The agent can repair them without connecting to PostgreSQL.
                 return match self.hosting.own() {
                     Some(host) => foreign(host).await,
                     None => Vec::new(),
@@ -268,8 +270,8 @@ impl RepairWorker {
         })
     }
 
-    /// Records the probes that steps have run, and probes the next few tenants. Returns whether the set of tenants
-    /// with an open finding has changed. The caller reports such a change at once.
+    /// Records a passed probe for each tenant whose isolation a step has verified. Then probes the next few tenants.
+    /// Returns whether the set of tenants with an open finding has changed. The caller reports such a change at once.
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();
         for tenant in self.executor.take_proved() {

@@ -53,7 +53,8 @@ const QUEUE: usize = 256;
 /// new primary.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The session with the registry, and handles to all the data that the agent reports in it. Cheap to clone.
+/// The agent's session with the registry. It holds a handle to each source of data that the agent reports. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Link {
     api: Api,
@@ -137,7 +138,8 @@ impl Link {
         (self.running.lock().len(), self.unacknowledged.lock().len())
     }
 
-    /// The numbers of signed records: on disk, saved by this process, and not saved.
+    /// Three counts of signed records: how many are on disk, how many this process has saved, and how many it has
+    /// failed to save.
     pub fn records(&self) -> (usize, u64, u64) {
         self.records.counts()
     }
@@ -482,7 +484,8 @@ fn tenant_health(id: &TenantId, health: &DatabaseHealth, last_checked: Option<&I
         }
         None => (None, None),
     };
-    // `tried` is the time since the verdict was last confirmed. It stays unset until there is a verdict.
+    // `tried` is the time since the result of the health check was last confirmed. It stays unset until there is a
+    // result.
     TenantHealth {
         tenant_id: id.to_string(),
         tried: health.proved().map(|at| convert::time::duration(at.elapsed())),

@@ -177,7 +177,7 @@ fn start_logs(logs: &Logs) -> anyhow::Result<()> {
 }
 
 /// Copies each log directive for `reeve_agent` to the agent's other two crates, `reeve_database` and `reeve_host`. The
-/// original directives come after the copies, so they take precedence.
+/// copies come first, so the directives in `filter` override them.
 fn with_own_crates(filter: &str) -> String {
     let of_agent = filter.split(',').filter_map(|one| one.strip_prefix("reeve_agent"));
     let added = of_agent.map(|rest| format!("reeve_database{rest},reeve_host{rest},"));

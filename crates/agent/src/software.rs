@@ -52,7 +52,8 @@ impl SoftwareReport {
         reading.software.clone()
     }
 
-    /// Takes a reading. Call it once before [`SoftwareReport::current`]. On a failure, the previous reading is kept.
+    /// Reads the installed software. Call this function once before [`SoftwareReport::current`]. If it fails, the
+    /// previous reading is kept.
     pub(crate) async fn refresh(&self, executor: &StepExecutor) {
         let read = tokio::time::timeout(TIMEOUT, read(&executor.hosting, &executor.allowed.extensions)).await;
         let mut reading = self.0.lock();

@@ -214,8 +214,8 @@ impl Metrics {
     }
 }
 
-/// Removes the samples of these metrics from the rendered page. This is the only way to show them as unknown: a gauge
-/// without labels cannot be unset, and 0 would look like a measurement.
+/// Removes the samples of the metrics in `names` from the rendered page. This is the only way to show a metric as
+/// unknown, because a gauge without labels cannot be unset, and 0 would look like a measurement.
 fn without_samples(page: &str, names: &[&str]) -> String {
     let is_known = |line: &&str| !names.contains(&line.split([' ', '{']).next().unwrap_or_default());
     page.split_inclusive('\n').filter(is_known).collect()

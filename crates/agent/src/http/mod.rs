@@ -79,15 +79,15 @@ pub async fn serve(
     axum::serve(listener, router).await
 }
 
-/// Serves the probes while the agent waits to start. `/readyz` returns the reason for the wait.
+/// Serves `/livez` and `/readyz` while the agent waits to start. `/readyz` returns the reason for the wait.
 pub(crate) async fn serve_while_waiting(listen: SocketAddr, why: watch::Receiver<String>) -> Infallible {
     let not_ready =
         move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *why.borrow())));
     let router = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(not_ready))
-        // Disable keep-alive. A client with an open connection would still get these responses after the agent has
-        // started.
+        // Disable keep-alive. Otherwise, a client with an open connection would still get these responses after the
+        // agent has started.
         .layer(axum::middleware::map_response(closing));
     // If the port is in use, ignore the error here. `serve` binds the same port later, and reports the error then.
     if let Ok(listener) = tokio::net::TcpListener::bind(listen).await {

@@ -57,8 +57,8 @@ fn check_replica(hosting: &Hosting, status: &Status, limit: Option<u64>) -> Resu
     }
     match limit {
         None => Ok(()),
-        // The primary writes WAL twice a second even when idle. So a long gap means that WAL no longer reaches this
-        // standby.
+        // The primary writes WAL twice a second even when idle. So if no WAL has arrived for a long time, this
+        // standby has lost contact with the primary.
         Some(_) if !status.streaming || status.quiet_ms > LEASE_MS => {
             Err("this standby receives no WAL, so its lag is unknown".to_owned())
         }

@@ -1,4 +1,4 @@
-//! Per-tenant metrics, labelled by tenant id and limited in number.
+//! Per-tenant metrics, labelled by tenant id. Only a limited number of tenants get series.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -72,7 +72,7 @@ impl TenantMetrics {
         tenants
     }
 
-    /// Replaces all series, from the health checks' results and the registry's records.
+    /// Replaces all series with values from the health checks and the registry's records.
     pub(super) fn show(
         &self,
         results: BTreeMap<TenantId, DatabaseHealth>,

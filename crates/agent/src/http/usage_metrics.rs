@@ -56,7 +56,7 @@ const COUNTERS: [Series<Counters>; 4] = [
     }),
 ];
 /// Gauges of the tenants' sessions. A value of zero gets no series, so only connected tenants have series.
-/// `max_connections` therefore limits their number.
+/// `max_connections` therefore limits the number of series.
 const SESSIONS: [Series<Load>; 3] = [
     (
         "tenant_connections",
@@ -107,7 +107,7 @@ impl UsageMetrics {
         metrics
     }
 
-    /// Replaces all series with this sample's.
+    /// Replaces all series with the values in `sample`.
     pub(super) fn show(&self, sample: &Sample, with_tenants: bool) {
         for ((_, _, value), family) in DISKS.into_iter().zip(&self.disks) {
             family.clear();

@@ -27,8 +27,8 @@ pub struct CertificateHostnames {
 }
 
 impl CertificateHostnames {
-    /// Takes the required names from the configuration. The set of the certificate's names is empty until
-    /// [`Self::read`] is called.
+    /// Takes the required names from the configuration. The certificate counts as having no names until [`Self::read`]
+    /// is called.
     pub fn of(config: &Config) -> CertificateHostnames {
         let endpoints = config.advertised_endpoints();
         let is_external = config.external().is_some();

@@ -37,7 +37,7 @@ const RENEW_PAUSE: Duration = Duration::from_secs(30);
 const CLOCK_POLL: Duration = Duration::from_secs(10);
 /// The tolerance when comparing lifetimes, because a certificate's times are rounded to seconds.
 const ROUNDING: Duration = Duration::from_secs(2);
-/// A marker file. It exists once all new files of a swap are on disk.
+/// A marker file. [`IdentityFiles::swap`] creates it once all the new certificates and keys are on disk.
 const SWAP: &str = "swap";
 const FILES: [&str; 5] = ["agent.crt", "agent.key", "root.crt", "pg.crt", "pg.key"];
 const RETIRED_ROOTS: &str = "retired-roots.crt";
@@ -179,7 +179,8 @@ impl IdentityFiles {
         self.finish_swap()
     }
 
-    /// Completes a swap that a crash interrupted, or discards it if its files were not all written.
+    /// Finishes replacing the certificates and keys, for example after a crash. If the new files were not all written,
+    /// deletes them instead.
     pub fn finish_swap(&self) -> Result<(), Error> {
         let is_complete = self.path(SWAP).exists();
         for name in ["agent.key", "agent.crt", "pg.key", "pg.crt"] {
@@ -249,7 +250,7 @@ impl IdentityFiles {
     /// Renews the certificates at half their lifetime. Runs as long as the agent does.
     ///
     /// Renews at once if PostgreSQL's certificate has the wrong host names, or if the CA has changed. Also renews at
-    /// once if the agent's site needs longer-lived certificates to work without the registry.
+    /// once if the agent's site is set up to work without the registry, and needs longer-lived certificates for that.
     pub async fn keep_fresh(
         self,
         api: Api,
@@ -262,8 +263,9 @@ impl IdentityFiles {
             return;
         }
         let mut has_failed = false;
-        // The offline lifetime that the agent has already tried to get. The agent tries only once for each lifetime.
-        // If the issuing CA expires soon, every new certificate expires too early, so further tries would never end.
+        // The last result of `offline_lifetime` that caused a renewal. Each value causes only one renewal. Without
+        // this limit, the agent would renew forever when the issuing CA expires soon, because every new certificate
+        // would then be too short-lived.
         let mut renewed_for = None;
         let mut check = CaCheck::default();
         loop {

@@ -4,9 +4,9 @@
 //! the registry's list ─┬─► reconcile (on the primary): roles and privileges ─► statuses, back to the registry
 //!                      └─► sessions (on every member): ends the sessions of expired and revoked logins
 //! ```
-//! A login is a member of two roles. The first is `TENANT_login`, which `pg_hba.conf` admits and which has no
-//! privileges. The second gives the privileges: `TENANT_read`, or the application's group role. So a single wrong
-//! grant cannot give a role both admission and privileges.
+//! A login is a member of two roles. The first is `TENANT_login`. It has no privileges, but `pg_hba.conf` lets its
+//! members connect. The second role gives the privileges, and is either `TENANT_read` or the application's group role.
+//! So a single wrong grant cannot let a role both connect and use the data.
 
 mod reconcile;
 mod sessions;

@@ -22,8 +22,8 @@ use crate::executor::StepExecutor;
 use crate::hosting::disable;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// How often to recheck a reader's privileges, to retry a failed role drop,
-/// and to run a round while there are no logins.
+/// How often the agent rechecks the privileges of a tenant's reader role, and retries dropping a role. Also the time
+/// between rounds while there are no logins.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const FROZEN_TENANTS: &str = "SELECT DISTINCT left(r.rolname, 14) FROM pg_shdescription d JOIN pg_roles r ON r.oid = d.objoid \
@@ -33,8 +33,8 @@ struct Reconciler {
     executor: Arc<StepExecutor>,
     /// Whether each tenant's reader role is ready, and when that was checked.
     readers: BTreeMap<TenantId, (Readiness, Instant)>,
-    /// The roles that could not be dropped, each with the time of the last failure. One cause is that the role owns a
-    /// large object in a database that was replaced and is kept under another name.
+    /// The roles that could not be dropped, each with the time of the last failure. For example, a role may own a
+    /// large object in a replaced database, which Reeve keeps under another name.
     undroppable: BTreeMap<String, Instant>,
     last_round: Instant,
     has_roles: bool,
@@ -163,8 +163,7 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
-                    // Overwriting `warning` loses nothing. If the agent's account can create read-only logins,
-                    // `roles::warning` has returned an empty string.
+                    // The reader role's warning replaces the warning from `roles::warning`.
                     warning = reeve_domain::access::database_login::printable(&found);
                     String::new()
                 }
@@ -188,7 +187,8 @@ impl Reconciler {
         }))
     }
 
-    /// Whether the tenant's reader role is ready. The result is cached, but is always checked again for a new login.
+    /// Whether the tenant's reader role is ready. The result is cached, but the role is always checked again for a new
+    /// login.
     async fn reader(&mut self, tenant: &TenantId, is_new: bool) -> Result<Readiness, Error> {
         if let Some((readiness, _)) = self.readers.get(tenant).filter(|_| !is_new) {
             return Ok(readiness.clone());

@@ -46,7 +46,8 @@ pub(super) async fn run(hosting: Hosting, mut latest: Latest) {
 async fn sweep(hosting: &Hosting, latest: &Latest) -> Result<bool, Error> {
     let rows: Vec<(String, bool, Option<i32>)> =
         sqlx::query_as(hosting.server().fill(SESSIONS)).fetch_all(hosting.server()).await?;
-    // Read the list after querying the sessions. A list that is older than a session might not have its login yet.
+    // Read the registry's list after querying the sessions. An earlier list might lack the login of a new session,
+    // and that session would then be ended by mistake.
     let wanted = latest.borrow().clone();
     let is_listed = |role: &String| wanted.as_ref().is_none_or(|all| all.contains_key(role));
     let over = rows.iter().filter(|(role, is_valid, _)| !(*is_valid && is_listed(role)));

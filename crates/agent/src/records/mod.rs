@@ -71,7 +71,7 @@ struct RecordSummary {
     gone: bool,
     /// Set only for a hosted tenant.
     tenant_summary: Option<TenantSummary>,
-    /// In a group's record, that group. In a tenant's record, the group on which the tenant is placed.
+    /// The group that the record describes or, in a tenant's record, the group on which the tenant is placed.
     group: Option<Name>,
 }
 
@@ -224,8 +224,8 @@ pub struct RecordWriter {
 struct WriterCounters {
     kept: AtomicU64,
     failed: AtomicU64,
-    /// Saving a record failed. Later records are dropped until the next session, because saving them would hide from
-    /// the registry that one is missing.
+    /// Set when a record could not be saved. Later records are then dropped until the next session. If they were
+    /// saved, the registry would not notice that an earlier record is missing.
     stopped: AtomicBool,
 }
 
@@ -284,7 +284,8 @@ impl RecordWriter {
         held.get(&subject)?.tenant_summary.clone()
     }
 
-    /// The numbers of records: on disk, saved by this process, and not saved.
+    /// Three counts of records: how many are on disk, how many this process has saved, and how many it has failed to
+    /// save.
     pub fn counts(&self) -> (usize, u64, u64) {
         let counts = &self.counts;
         (self.store.len(), counts.kept.load(Ordering::Relaxed), counts.failed.load(Ordering::Relaxed))

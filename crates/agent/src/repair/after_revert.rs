@@ -1,5 +1,6 @@
-//! Sets the tenants' passwords again after an operator has resumed a server that went back in time. Such a server may
-//! have undone a rotation, and may lack the tenants that were created since.
+//! Sets the tenants' passwords again after a server was reverted to an earlier state, and an operator has resumed it.
+//! The revert may have undone a password rotation. The server may also lack tenants that were created after that
+//! state.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,14 +29,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
 const HAS_ROLE: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)";
 
-/// The last resume after which all logins were repaired.
+/// The contents of [`FILE`]: the epoch of the last resume for which the agent has repaired all logins.
 #[derive(Serialize, Deserialize)]
 struct Repaired {
     format: u32,
     epoch: u64,
 }
 
-/// Repairs the logins once for each epoch in `resumed`.
+/// Repairs the logins each time an operator resumes the server. `resumed` holds the epoch of the latest resume.
 pub(crate) async fn run(
     executor: Arc<StepExecutor>,
     host: Host,
@@ -86,6 +87,7 @@ async fn repair(executor: &StepExecutor, host: &Host, tenant: &TenantId) -> Resu
         return set_again(executor, tenant, BrokenLogin::Lost).await.map(drop);
     }
     warn!(%tenant, "the server lacks this tenant, because it went back to a time before the tenant arrived");
-    // Only tenants with a desired login are probed. The probe then fails, and reports the tenant as not ready.
+    // Add the tenant to `desired_logins`, because the agent probes only the tenants listed there. The login probe
+    // will fail, and so the tenant is reported as not ready.
     host.desired_logins().allow(tenant, RoleSuffix::A, "")
 }

@@ -9,8 +9,8 @@ use reeve_domain::tenant::isolation::ObservedFinding;
 pub struct FailedRepairs(BTreeMap<ObservedFinding, u32>);
 
 impl FailedRepairs {
-    /// Counts these findings, and returns the findings that appear for the second time. Their repair did not last, so
-    /// an operator must investigate.
+    /// Adds one to the count of each finding in `found`, and returns the findings that appear for the second time.
+    /// Their repair did not last, so an operator must investigate.
     pub fn note<'a>(
         &mut self,
         found: &[&'a ObservedFinding],

@@ -67,13 +67,13 @@ pub(super) async fn set_again(
     how: BrokenLogin,
 ) -> Result<bool, Error> {
     let hosting = &executor.hosting;
-    // This runs under the tenant's lock, so no rotation can retire the login after its password is fetched and before
-    // it is enabled.
+    // `work` runs under the tenant's lock. Otherwise a rotation could retire the login between fetching its password
+    // and enabling the login.
     let work = async {
         if !hosting.has_rules(tenant) || !super::is_ours(hosting.server(), tenant).await? {
             return Ok(false);
         }
-        // Leave the inactive login alone during a rotation, which replaces that login's password itself.
+        // During a rotation, leave the inactive login alone, because the rotation replaces that login's password.
         let closes_other = how == BrokenLogin::Lost && {
             let has_next = executor.credentials.has_next(tenant).await;
             !has_next.map_err(|error| Error::retry("CREDENTIAL", error))?

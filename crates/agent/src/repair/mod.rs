@@ -1,6 +1,6 @@
-//! Repairs isolation findings for the rules that the configuration lists, after rechecking the catalogs.
+//! Repairs isolation findings for the rules that the configuration lists. Each repair first checks the catalogs again.
 //!
-//! The caller must hold a tenant's lock while that tenant is repaired, as a step does. Each function returns whether
+//! Like a step, the caller must hold a tenant's lock while it changes that tenant. Each function returns whether
 //! it changed anything. On a shared server, a repair changes only Reeve's own roles and databases, and never grants a
 //! privilege.
 
@@ -114,8 +114,8 @@ pub async fn instance(
     Ok(changed)
 }
 
-/// Repairs the canary, an unused database that no tenant may connect to. On a shared server, it is Reeve's only
-/// database that belongs to no tenant.
+/// Repairs the canary, an unused database that no tenant may connect to. On a shared server, Reeve has only the canary
+/// and the tenants' databases.
 async fn canary(hosting: &Hosting, allowed: &AllowedObjects, rules: &BTreeSet<Rule>) -> Result<bool, Error> {
     let server = hosting.server();
     let canary = server.canary();

@@ -25,9 +25,9 @@ pub struct OrphanReaper {
 }
 
 impl OrphanReaper {
-    /// `pause` is the first pause after a failed removal. `after` is how long leftovers must have been reported before
-    /// they are removed. If `after` is `None`, they are never removed. A tenant that has a role or database in
-    /// `allowed` is left alone.
+    /// `pause` is the first pause after a failed removal. `after` is the time between reporting leftovers to the
+    /// registry and removing them. If `after` is `None`, leftovers are never removed. A tenant that has a role or
+    /// database in `allowed` is left alone.
     pub fn new(pause: Duration, after: Option<Duration>, allowed: AllowedObjects) -> OrphanReaper {
         OrphanReaper { pause, after, allowed, reported_at: BTreeMap::new(), retries: BTreeMap::new() }
     }
@@ -110,7 +110,8 @@ mod tests {
         }
     }
 
-    /// A reaper with a simulated clock: each call gives the time in seconds. Tenants 1 and 3 are deleted.
+    /// A reaper with a simulated clock. The test passes the time, in seconds, to each call of `due`. Tenants 1 and 3
+    /// are deleted.
     struct Fixture {
         reaper: OrphanReaper,
         began: Instant,

@@ -51,7 +51,8 @@ pub(super) async fn of_tenant(
     if !hosting.has_rules(tenant) {
         return Ok(changed);
     }
-    // A change of owner removes the former owner's other privileges too, so they are granted again.
+    // When a database changes owner, the former owner also loses its other privileges. So grant the tenant's
+    // privileges again.
     let mut rights = database_grants(tenant);
     rights.push(closing::keep_closed(tenant));
     changed |= restore_owner(hosting, tenant.as_str(), "ctl_owner", rights).await?;

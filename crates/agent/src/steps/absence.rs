@@ -5,7 +5,7 @@ use reeve_host::outcome::{Outcome, Proof, StepResult};
 
 use super::Context;
 
-/// Fails if any of these objects still exists. The error lists the leftovers.
+/// Fails if the tenant still has a role, database, HBA rule or session. The error lists the leftovers.
 pub(super) async fn prove(context: &Context<'_>) -> StepResult {
     let (hosting, id) = (context.hosting, &context.tenant.id);
     let mut left = Vec::new();

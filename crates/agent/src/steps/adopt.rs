@@ -1,5 +1,5 @@
-//! The step `adopt_database`: takes over a tenant whose database and roles came with a restored server, or
-//! are reclaimed.
+//! The step `adopt_database`: takes over a tenant's database and roles that are already on the server. Either they
+//! came with a restored server, or an operator is reclaiming a database that the registry did not know.
 
 use reeve_database::Error;
 use reeve_database::backup::unlogged;
@@ -76,7 +76,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     }
 
     if order.is_reclaim {
-        // On a server that was never lost, the former passwords still work.
+        // Close the tenant's access first. A reclaimed database may be on a server that kept running, where the
+        // former passwords still work.
         hba::close(context).await?;
     }
     // A move or a migration may have been running when the archive ended. Undo any temporary state that it left.

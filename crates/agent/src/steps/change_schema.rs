@@ -28,7 +28,7 @@ use super::migrate::{channel, checksum};
 use super::{Context, migration_role};
 
 const HALF_APPLIED: &str = "HALF_APPLIED";
-/// How long the undo waits to drop an invalid index. If that times out, the next migration drops the index.
+/// How long the undo keeps trying to drop an invalid index. If the undo gives up, the next migration drops the index.
 const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn forward(context: &Context<'_>) -> StepResult {
@@ -36,7 +36,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     run(context, false).await
 }
 
-/// Stops the running migration file, cleans up after it, and reports the database's version. It reverts no version.
+/// Cancels the migration that is running, cleans up after it, and reports the database's version. Versions that were
+/// already applied stay applied.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
         // The same permanent error stopped the forward attempt before it ran anything, so there is nothing to undo.
@@ -131,7 +132,7 @@ impl Migrator<'_> {
 
     /// Takes the next action, and returns whether the target is reached.
     ///
-    /// A change of version is always the last thing that this function does. If later work failed, the step would
+    /// This function returns as soon as it has changed the version. Any further work could fail. The step would then
     /// report that error, and the registry would not learn the new version.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
@@ -214,7 +215,7 @@ impl Migrator<'_> {
         let channel = self.channel;
         let mut sql = ledger.catch_up(self.session(), &channel.setup, &channel.versions).await?;
         if !sql.is_empty() {
-            // The tool's history table may be new.
+            // These statements may create the migration tool's history table, so set the privileges again.
             sql.push(privileges::grant_statements(&channel.setup));
             let script = sqlx::raw_sql(tenants_own(sql.join(";\n")));
             script.execute(self.session()).await?;
@@ -222,8 +223,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Cleans up after an earlier attempt and applies the operator's decision.
-    /// Returns that attempt's checkpoint, if any.
+    /// Cleans up after an earlier attempt. If the operator has marked a half-applied file as applied or as undone,
+    /// records that decision. Otherwise returns the earlier attempt's checkpoint, if there is a checkpoint.
     async fn repair(&mut self) -> Result<Option<Checkpoint>, Error> {
         let Some(checkpoint) = self.live.recover().await? else {
             return Ok(None);
@@ -334,7 +335,8 @@ impl Migrator<'_> {
                 HALF_APPLIED,
                 format!("{error}; {} runs without a transaction, and is half-applied", left.path),
             ),
-            // Only a version's file stays half-applied. A repeatable file runs again from its start.
+            // Report an ordinary failure, because only a versioned file can stay half-applied. A repeatable file
+            // simply runs again from its start.
             _ if error.code() == HALF_APPLIED => Error::permanent("STEP_FAILED", error),
             _ => error,
         }

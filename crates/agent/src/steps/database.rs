@@ -1,4 +1,5 @@
-//! Creates and drops a tenant's database, revoking public access before any tenant code is in it.
+//! Creates and drops a tenant's database. The privileges of `PUBLIC` are revoked before the database holds any of the
+//! tenant's code.
 
 use reeve_database::backup::side::SideDatabase;
 use reeve_database::provision::{self, READY};
@@ -24,8 +25,8 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
 }
 
-/// The step `drop_database`. A deletion writes its marker first, so that the marker exists whenever the WAL archive
-/// shows the drop.
+/// The step `drop_database`. If the tenant is being deleted, first writes a deletion marker to the backup store. The
+/// marker thus exists before the drop reaches the WAL archive.
 pub(super) async fn mark_and_drop(context: &Context<'_>) -> StepResult {
     let warnings = match context.input {
         Some(Input::DropDatabase(order)) => deletion_marker::write(context, order).await,

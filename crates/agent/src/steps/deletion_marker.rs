@@ -24,7 +24,8 @@ pub(super) fn now(is_erased: bool) -> Deletion {
     Deletion { is_erased, micros: Timestamp::now().as_microsecond() }
 }
 
-/// Writes the marker to the store and to its copy. Returns a warning for each store that did not take the marker.
+/// Writes the marker to the backup store, and to the store that is its copy. Returns a warning for each write that
+/// failed.
 pub(super) async fn write(context: &Context<'_>, order: &MarkDeletion) -> Vec<String> {
     let warning = |name: &str, error: Error| {
         format!(
@@ -35,7 +36,8 @@ pub(super) async fn write(context: &Context<'_>, order: &MarkDeletion) -> Vec<St
         Ok(stores) => stores,
         Err(error) => return vec![warning(&order.store, error)],
     };
-    // Without a check, the marker of an unmounted folder would be written to the mount point.
+    // `write_to` uses these expected contents to check that a store's folder is mounted. Otherwise it could write the
+    // marker into an empty mount point.
     let expected = Expected { backups: order.store_has_backups, archives: order.store_has_archives };
     let in_copy = Expected { backups: order.copy_is_started, archives: false };
     let mut warnings = Vec::new();

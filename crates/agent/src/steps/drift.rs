@@ -1,7 +1,7 @@
 //! The step `check_drift`: compares a tenant's database with a shadow database built from the channel's files.
 //!
-//! The shadow database is created like a new tenant's, under a reserved id. The step lists its objects, keeps that
-//! list, and drops the shadow database at once.
+//! The shadow database is created in the same way as a new tenant's database, but under a reserved id. The step lists
+//! the objects in the shadow database, caches that list, and drops the shadow database at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use reeve_host::sessions::{TerminationProgress, wait_for_connecting_backends};
 use super::Context;
 use crate::hosting::{Hosting, MAY_END};
 
-/// The most networks that the `ENDS_ALL` error lists.
+/// The maximum number of networks that the `ENDS_ALL` error lists.
 const NAMED_MAX: usize = 4;
 
 /// Writes the tenant's HBA rules, which admit its own logins over TLS from its allowlist.
@@ -34,8 +34,8 @@ pub(super) async fn open(context: &Context<'_>) -> StepResult {
     Ok(if had_rules { Outcome::AlreadyTrue(proof) } else { Outcome::Done(proof) })
 }
 
-/// Changes the allowlist. Without `ends_all`, refuses a change that would disconnect all of the tenant's services. No
-/// probe would notice that mistake, because the agent's own address is always allowed.
+/// Changes the allowlist. Refuses a change that would disconnect all of the tenant's services, unless `ends_all` is
+/// set. The agent's probes would not notice such a lockout, because the agent's own address is always allowed.
 pub(super) async fn change(context: &Context<'_>) -> StepResult {
     if let Some(host) = context.hosting.own().filter(|_| !context.ends_all) {
         require_one_allowed(&open_sessions(host, context.tenant).await?)?;

@@ -78,7 +78,8 @@ impl StepKind {
         kind.ok_or_else(|| unsupported(name))
     }
 
-    /// The steps and capabilities that this agent announces. The registry uses them only once they are announced.
+    /// The steps and capabilities that this agent announces. The registry does not use any of these until the agent
+    /// has announced it.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
@@ -182,7 +183,8 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         | Goal::DropDatabase
         | Goal::DropRoles
         | Goal::ProveAbsence => (Tenant, Total, Primary, true, Unused),
-        // Each attempt starts over, so with a total limit the probe might never finish on an overloaded machine.
+        // Each attempt of the probe starts from the beginning. So with `Total` here, the probe might never finish on
+        // an overloaded machine.
         Goal::Probe => (Tenant, NoProgress, Primary, true, Unused),
         Goal::Migrate | Goal::Seed => (Tenant, Total, Primary, true, Run),
         Goal::ChangeSchema => (Tenant, NoProgress, Primary, true, RunAndReadInUndo),
@@ -197,7 +199,8 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::DropSideDatabase => (Operation, NoProgress, Primary, true, Unused),
         Goal::SwapDatabase => (Tenant, NoProgress, Primary, true, Unused),
         Goal::RestoreServer | Goal::ListArchive => (Operation, NoProgress, Primary, false, Unused),
-        // This step briefly closes the server, which ends `Mode::Primary`. With `Primary` here, it would cancel itself.
+        // This step briefly closes the server, so the member leaves `Mode::Primary`. That cancels every step that
+        // must run on the primary. With `Primary` here, this step would therefore cancel itself.
         Goal::ReplaceServer => (Operation, NoProgress, AnyMember, false, Unused),
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Read),

@@ -32,8 +32,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&summary.warnings)))
 }
 
-/// Ends the running statement, and drops the invalid indexes that it left. If such an index is in use, a warning names
-/// it instead.
+/// Ends the running statement, and drops the invalid indexes that the statement left. An index that is in use is kept,
+/// and a warning names it.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     let maintenance = maintenance(context)?;
     if maintenance.job.invalid_before.is_none() {
@@ -72,8 +72,9 @@ async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
     }))
 }
 
-/// Logs in as the migration role, and ends an earlier attempt's session. The role is briefly allowed to log in, which
-/// the isolation check would report. So this function holds the tenant's lock, which blocks that check.
+/// Logs in as the migration role, and ends an earlier attempt's session. For a moment, the role is allowed to log in,
+/// and the isolation check would report that as a finding. So this function holds the tenant's lock, which blocks the
+/// check.
 async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     let open = migrator::open_once(context.hosting.server(), &context.tenant.id);
     match context.tenant_lock {

@@ -16,7 +16,7 @@ use sqlx::PgConnection;
 use super::{Context, database, migration_role};
 use crate::channels::folders;
 
-/// The most skipped files that a step's report names.
+/// The maximum number of skipped files that a step's report lists.
 const SKIPPED_SHOWN_MAX: usize = 20;
 
 /// What one attempt did.
@@ -87,9 +87,9 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     Ok(progress.outcome(proof))
 }
 
-/// Applies the pending versions. Returns `None` if the database must be recreated. That is the case if an earlier
-/// attempt was interrupted in a file that ran without a transaction, or left the database at a version from which this
-/// attempt cannot continue.
+/// Applies the pending versions. Returns `None` if the database must be recreated because of an earlier attempt. That
+/// attempt may have been interrupted while it ran a file without a transaction. Or it may have left the database at a
+/// version from which this attempt cannot continue.
 async fn apply_versions(
     context: &Context<'_>,
     session: &mut PgConnection,

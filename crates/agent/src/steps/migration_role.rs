@@ -16,7 +16,7 @@ pub(super) async fn close<T>(
     session: PgConnection,
     result: Result<T, Error>,
 ) -> Result<T, Error> {
-    // A session that does not close is terminated below.
+    // Ignore an error here. Disabling the role below also terminates the session.
     let _ = session.close().await;
     let readers = disable::unsafe_readers(hosting, tenant).await;
     if result.is_ok() {

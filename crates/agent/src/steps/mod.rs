@@ -1,4 +1,5 @@
-//! The steps of operations. Each checks whether its goal holds, acts if not, and reports what it verified.
+//! The steps of operations. Each step checks whether its goal is already met, and does its work if not. It then
+//! reports what it verified.
 //!
 //! ```text
 //! create_roles ─► create_database ─► open_doors ─► migrate ─► seed ─► probe ─► audit   (forwards)
@@ -103,7 +104,7 @@ pub fn needs(goal: Goal, undo: bool, tenant: &TenantSpec) -> Option<CredentialSe
     }
 }
 
-/// Makes a step's goal true. Each future is boxed, so that the optimizer does not merge all steps into one function.
+/// Runs a step. Each future is boxed, so that the optimizer does not merge all steps into one function.
 pub fn forward<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResult> {
     match goal {
         Goal::CreateRoles => Box::pin(roles::check_and_create(context)),
@@ -173,8 +174,9 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::Maintain => Box::pin(maintain::undo(context)),
         Goal::PublishChanges => Box::pin(online::publish::undo(context)),
         Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // These steps need no undo. Undoing `load_database` drops the copy and its login, and undoing
-        // `create_database` drops a copy that was already swapped in.
+        // These steps of an online move or import need no undo of their own. Undoing `load_database` drops the copy
+        // of the database, and its login. If the copy has already replaced the tenant's database, undoing
+        // `create_database` drops it.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }

@@ -1,6 +1,7 @@
 //! The step `probe`: logs in as the tenant, verifies that forbidden connections fail, and logs in again.
 //!
-//! A refusal counts only between two successful logins. Otherwise a server that refuses everything would pass.
+//! The logins before and after the forbidden connections must both succeed. Otherwise a server that refuses every
+//! connection would pass the probe.
 
 use reeve_database::Error;
 use reeve_database::provision::CANARY;
@@ -110,8 +111,8 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
 
 pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
     let server = context.hosting.server();
-    // On a shared server, the probe really tries to log in to this database. So skip the shadow database there, and
-    // any database that is still being created.
+    // Find another tenant's database. On a shared server, the probe really tries to log in to that database. So on
+    // such a server, skip the shadow database and any database that is still being created.
     let found: Option<String> = sqlx::query_scalar(server.fill(
         "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \

@@ -92,7 +92,8 @@ impl Relay {
         let mut server = stream::open(self.server.connector()).await?;
         server.write_all(&first).await?;
         server.flush().await?;
-        // PostgreSQL answers a cancel request only by closing the connection.
+        // After a cancel request, PostgreSQL closes the connection without a reply. The read below then fails, which
+        // ends this function.
         loop {
             let (kind, body) = read_message(&mut server).await?;
             client.write_all(&message(kind, &without_channel_binding(kind, body))).await?;

@@ -1,7 +1,7 @@
 //! Works out which privileges an imported database should have, according to its channel's migration files.
 //!
-//! The agent runs the files in the tenant's own database, which is still empty, and reads the resulting privileges.
-//! The imported database replaces that database afterwards.
+//! The agent runs the files in the tenant's current database, which is still empty, and reads the resulting
+//! privileges. Afterwards, the imported database replaces the current database.
 
 use std::collections::BTreeSet;
 
@@ -23,12 +23,12 @@ const OBJECTS: &str = "SELECT pg_catalog.concat_ws(' ', nspname, name) FROM pg_c
 /// The result of running the migration files in the empty database.
 struct Built {
     statements: Vec<String>,
-    /// How many of the objects that the files built are missing from the imported database.
+    /// The number of objects that the files created but that the imported database lacks.
     unmatched: usize,
 }
 
-/// Returns the statements that set the privileges in the imported database, to which `session` is connected. The
-/// privileges match the result of running the channel's files up to that database's schema version.
+/// Returns the statements that set the privileges in the imported database. `session` is connected to that database.
+/// The statements give the same privileges as running the channel's files up to the database's schema version.
 pub(super) async fn find(
     context: &Context<'_>,
     channel: &Channel,
@@ -44,8 +44,8 @@ pub(super) async fn find(
     let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
     let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
-    // If the files failed or built different objects, try again without the tenant's `search_path`. On the source,
-    // the files may have run before `search_path` was set, so their objects may be in other schemas.
+    // If the files failed or built different objects, try again without the tenant's `search_path`. In the database
+    // that was dumped, the files may have run before `search_path` was set, so their objects may be in other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
         let other = build(context, &tenant, &imported).await;

@@ -1,4 +1,5 @@
-//! The step `load_database`: loads a backup or an uploaded dump into a side database, and verifies it.
+//! The step `load_database`: loads a backup or an uploaded dump into a side database, and verifies the result. A side
+//! database is a separate database that can later replace the tenant's database.
 
 use std::path::Path;
 use std::time::Duration;
@@ -149,8 +150,9 @@ async fn prepare_for_use(
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
-        // A restore must work without the channel's files, so fall back to a default setup. The agent then does not
-        // know which table holds the migration tool's history, so that table stays writable.
+        // A restore must work even if the channel's files are unavailable, so fall back to a default setup. With that
+        // setup, the agent does not know which table holds the migration tool's history. It therefore leaves that
+        // table writable.
         let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {

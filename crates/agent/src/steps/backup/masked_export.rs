@@ -26,14 +26,14 @@ use super::transfer::{self, Sender};
 use crate::steps::{Context, backup};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// The maximum number of columns with unchecked constraints to list. An operation keeps only 64 lines of a step's
-/// proof.
+/// The proof lists the columns whose constraints were not checked, up to this number. An operation keeps only 64 lines
+/// of a step's proof.
 const LISTED_MAX: usize = 60;
 /// The arguments for `pg_dump`. `-B` leaves out large objects. Rows are loaded through the partition root, because
 /// masking may change which partition a row belongs in.
 const ARGS: [&str; 5] = ["--no-privileges", QUOTE_ALL, "--compress=0", "-B", "--load-via-partition-root"];
 
-/// Sends the masked dump. The client cannot receive it twice, so every failure is permanent.
+/// Sends the masked dump. The client cannot receive the dump twice, so the step is never retried after a failure.
 pub(super) async fn dump(services: &Services, context: &Context<'_>, order: &MaskedExport) -> StepResult {
     let warnings = transfer::left_to_do(context).await?;
     let proof = send_dump(services, context, order).await;

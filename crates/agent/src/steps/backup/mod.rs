@@ -81,7 +81,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }
 }
 
-/// Undoes the step. The executor has already stopped the forward attempt.
+/// Undoes the step. If [`forward`] was still running, the executor has already stopped it.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match context.input {
         Some(Input::LoadDatabase(order)) => drop_side(context, std::slice::from_ref(&order.database)).await,

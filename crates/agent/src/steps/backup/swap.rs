@@ -41,10 +41,11 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     if oid(hosting, tenant.as_str()).await?.is_none() {
-        // The tenant's database was lost. Create an empty database, so that the swap has a database to keep. If the
-        // step runs again, the kept database shows that the swap has already happened.
+        // The tenant's database was lost. Create an empty database for the swap to rename to `keep_as`. If the step
+        // runs again, it finds a database with that name, and so knows that the swap has already happened.
         database::create(context).await?;
-        // Remove its "ready" comment, so that undoing the restore does not put the empty database in service.
+        // Remove the empty database's "ready" comment, so that undoing the restore does not put this database in
+        // service.
         let unmark = format!("COMMENT ON DATABASE {} IS NULL", quoted(tenant.as_str()));
         hosting.server().execute_outside_transaction(unmark).await?;
     }

@@ -27,10 +27,10 @@ use crate::unlisted;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
-/// The timeout for deleting the parts that a failed attempt wrote. The attempt may have failed because the store does
-/// not respond.
+/// The timeout for deleting the parts that a failed attempt wrote. A timeout is needed because the attempt may have
+/// failed on a store that does not respond.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
-/// An attempt restarts its dump if a table is locked. This is the maximum number of starts.
+/// How many times one attempt may start its dump. The dump is started again if a table is locked.
 const STARTS_MAX: u32 = 10;
 
 /// One attempt at a backup: its source, and the details to record with the result.
@@ -87,14 +87,14 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
     Ok(Outcome::Done(proof(&manifest, source, in_copy)))
 }
 
-/// The move's source, if this is the first backup of an online move.
+/// If this is the first backup of an online move, returns the database that is being moved.
 fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
     let source = || Source::of_tenant(context.hosting.server(), &context.tenant.id, &order.slot);
     (!order.slot.is_empty()).then(source)
 }
 
-/// Checks that the move's slot has every change since the backup. Changes are missing if the slot was recreated after
-/// an earlier attempt had committed the backup.
+/// Checks that the move's replication slot has every change since the backup. The slot lacks changes if it was
+/// recreated after an earlier attempt of this step had committed the backup.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
     let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;

@@ -41,7 +41,7 @@ const HANDSHAKES_MAX: usize = 32;
 /// client connects.
 static FIXED_PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// The step `export_database`. The client cannot receive the dump twice, so every failure is permanent.
+/// The step `export_database`. The client cannot receive the dump twice, so the step is never retried after a failure.
 pub(super) async fn export(services: &Services, context: &Context<'_>, order: &Transfer) -> StepResult {
     let warnings = left_to_do(context).await?;
     let bytes = send(services, context, order).await.map_err(Error::for_good)?;
@@ -196,7 +196,7 @@ async fn bind(addresses: &str, mut port: u16) -> io::Result<(Vec<TcpListener>, u
     if listeners.is_empty() { Err(failure) } else { Ok((listeners, port)) }
 }
 
-/// Returns the first connection whose certificate has the SPIFFE ID `client`. Drops all other connections.
+/// Returns the first connection whose certificate has the SPIFFE ID given in `client`. Drops all other connections.
 async fn wait_for(client: &str, listeners: &[TcpListener], acceptor: &TlsAcceptor) -> TlsStream<TcpStream> {
     let mut handshakes = FuturesUnordered::new();
     loop {

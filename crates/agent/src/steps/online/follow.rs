@@ -1,8 +1,9 @@
 //! The step `follow_changes`, which runs on the source of an online move. It applies the tenant's changes to the copy
 //! on the target. When the registry allows the switch, it closes the source database and applies the last changes.
 //!
-//! An attempt that is cancelled may leave the source closed. The next attempt or the undo reopens it. An attempt first
-//! checks with the registry that it is the current one, so that a late order cannot reopen the source after the switch.
+//! An attempt that is cancelled may leave the source closed. The next attempt or the undo reopens the source. Each
+//! attempt first asks the registry whether it is still the current attempt. Otherwise an order that arrives late could
+//! reopen the source after the switch.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -37,7 +38,7 @@ use crate::steps::Context;
 const STEP: &str = "follow_changes";
 const SYNC_EVERY: Duration = Duration::from_millis(500);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an attempt waits for the registry's first answer, and for a target that it cannot reach.
+/// How long an attempt waits for the registry's first answer. Also how long it keeps trying to connect to the target.
 const REACH_WITHIN: Duration = Duration::from_secs(120);
 const SUPERSEDED: &str = "OVERTAKEN";
 
@@ -128,8 +129,8 @@ async fn reach(
                     let _ = session.close().await;
                     return Ok((target, options));
                 }
-                // Keep a refusal from an endpoint that answered:
-                // it is more useful than an error from an unreachable one.
+                // An earlier endpoint has refused the login. Keep that error, because it is more useful than an error
+                // from an unreachable endpoint.
                 Err(_) if error.is_permanent() => {}
                 Err(refused) => {
                     error = refused.of(format!("the target at {}:{}", endpoint.host, endpoint.port));
@@ -253,7 +254,8 @@ impl Switch for MoveSwitch<'_> {
         Ok(answer.is_ok_and(|answer| answer.holding))
     }
 
-    /// Closing ends only the tenant's own sessions. This step's sessions are not among them, so `_own_pids` is unused.
+    /// Closes the source database, which ends only the sessions of the tenant's logins. This step's sessions do not
+    /// use those logins, so `_own_pids` is unused.
     async fn close(&mut self, _own_pids: &[i32]) -> Result<(), Error> {
         self.context.hosting.close_for_move(&self.context.tenant.id).await?;
         failpoint::at(STEP, false, Failpoint::Closed).await;

@@ -48,8 +48,8 @@ fn done(plan: MovePlan, line: String) -> Outcome {
     Outcome::Done(Proof { result: Some(step_report::Result::MovePlanned(plan)), ..Proof::of(line) })
 }
 
-/// Checks that at least one of the target's endpoints completes a TLS handshake. It cannot log in, because the move's
-/// login does not exist yet.
+/// Checks that at least one of the target's endpoints completes a TLS handshake. The agent cannot log in, because the
+/// move's login does not exist yet.
 async fn reach(target: &MoveTarget) -> Result<(), String> {
     if target.endpoints.is_empty() {
         return Err("it has no primary".to_owned());

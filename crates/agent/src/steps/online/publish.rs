@@ -14,7 +14,7 @@ use crate::steps::Context;
 
 pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     let source = source(context)?;
-    // A tenant has one move at a time, so any other publication is left from an earlier move.
+    // A tenant has only one move at a time. So any other move's publication is a leftover of an earlier move.
     for name in publication::leftovers(&source).await? {
         publication::remove(&source.named(&name)).await?;
     }

@@ -1,7 +1,8 @@
 //! The step `receive_changes`: lets an import's client write to the side database, until the copy is complete.
 //!
-//! The client's sessions are tunnelled through its connection to the agent, so PostgreSQL needs no new HBA rule. A
-//! failure drops the client's replication slot, so the import cannot resume and every error is permanent.
+//! The client's sessions are tunnelled through its connection to the agent, so PostgreSQL needs no new HBA rule. After
+//! a failure, the client's replication slot is dropped, so the import cannot resume. Every error is therefore
+//! permanent.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use crate::steps::Context;
 use crate::steps::backup::transfer;
 use crate::steps::relay::Relay;
 
-/// The most lines to keep from the client's report, which becomes the step's proof.
+/// The maximum number of lines to keep from the client's report. These lines become the step's proof.
 const LINES_MAX: usize = 10;
 const LINE_CHARS_MAX: usize = 300;
 

@@ -4,8 +4,8 @@
 //! or it missed the drop of a replaced database. The registry does not know the database, and so never expires it. If
 //! an undo was missed, the database may hold the only copy of some rows.
 //!
-//! Also finds the databases of tenants that a restored registry does not know. The agent still has those tenants'
-//! records, so the other isolation rules take the databases for known.
+//! Also finds the databases of tenants that a restored registry does not know. The other isolation rules do not report
+//! these databases, because the agent still has its own records of the tenants.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -69,12 +69,12 @@ impl UnlistedCheck {
         }
         if !self.unlisted.is_empty() {
             // List the databases again, because a step may have dropped or renamed a database meanwhile. The registry
-            // then no longer lists that database, but this is not a finding.
+            // no longer lists such a database either, and it must not be reported as a finding.
             let remaining = replaced(server, tenants).await?;
             self.unlisted.retain(|name| remaining.contains(name));
         }
-        // Do not attribute the finding to the tenant. That would block a restore of the tenant, and a restore is how
-        // the problem is repaired.
+        // Do not attribute the finding to the tenant. A finding on the tenant would block restoring it, and a restore
+        // is needed to repair the problem.
         let finding = |name| {
             let subject =
                 format!("replaced database {name}: is unlisted, and may hold rows that its tenant lacks");
@@ -84,7 +84,7 @@ impl UnlistedCheck {
         Ok(self.unlisted.iter().map(finding).collect())
     }
 
-    /// Checks whether the registry knows the databases of `closed`, which are tenants without HBA rules.
+    /// Checks whether the registry knows the databases of the tenants in `closed`. These tenants have no HBA rules.
     pub(crate) async fn check_closed(
         &mut self,
         server: &Server,

@@ -1,4 +1,4 @@
-//! The steps of a move that run on the group that the tenant leaves: `freeze_writes`, `confirm_freeze` and
+//! The steps that run on the source group when a tenant is moved: `freeze_writes`, `confirm_freeze` and
 //! `retire_database`.
 //!
 //! If the agent runs the server, the tenant can still read while its database is frozen. An external server cannot be
@@ -33,8 +33,8 @@ const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN p
 const CHANGE_LARGE_OBJECTS: &str = "lo_put(oid, bigint, bytea), lowrite(integer, bytea), lo_truncate(integer, integer), \
     lo_truncate64(integer, bigint), lo_unlink(oid)";
 
-/// The default settings of a frozen login. `EXPLAIN ANALYZE CREATE TABLE AS` fires no event trigger, so it is stopped
-/// by the default tablespace instead: no table can be created in `pg_global`.
+/// The default settings of a frozen login. `EXPLAIN ANALYZE CREATE TABLE AS` fires no event trigger. To make that
+/// statement fail too, the default tablespace is set to `pg_global`, where no table can be created.
 const READ_ONLY_DEFAULTS: [(&str, &str); 2] =
     [("default_transaction_read_only", "on"), ("default_tablespace", "pg_global")];
 
@@ -47,7 +47,7 @@ const END_EARLIER: &str = "SELECT count(*), count(CASE WHEN state = 'idle' OR $3
 const END_EARLIER_TRANSACTIONS: &str = "SELECT count(*), count(CASE WHEN $3 THEN pg_terminate_backend(pid) END) \
     FROM pg_stat_activity WHERE datname::text = ANY ($1) AND left(usename, 14) = datname AND xact_start < $2::timestamptz";
 
-/// The schemas on which the account can grant privileges.
+/// The schemas on which the agent's account can grant privileges.
 const OWNED_SCHEMAS: &str = "SELECT nspname::text FROM pg_namespace WHERE pg_has_role(nspowner, 'USAGE')";
 
 /// Freezes the database. Afterwards no write can commit, except the kinds that `confirm_freeze` detects.
@@ -57,7 +57,7 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
         external.admission().check_movable(tenant).await?;
         return external.admission().freeze(tenant).await;
     }
-    // If the account cannot freeze the database, this fails before anything has changed.
+    // If the agent's account cannot freeze the database, this call fails before anything has changed.
     let refuse_ddl = freeze::refuse_ddl(hosting.server())?;
     set_read_only(hosting, tenant, true).await?;
     disable::writers(hosting, tenant).await?;
@@ -87,8 +87,8 @@ pub(super) async fn freeze(context: &Context<'_>) -> StepResult {
 /// handed out.
 ///
 /// `EXPLAIN ANALYZE CREATE TABLE … TABLESPACE … AS` gets past the freeze, and PostgreSQL has no way to refuse it. A
-/// login could run it through a `SECURITY DEFINER` function. So if the tenant has such a function, its logins cannot
-/// connect from here until the switch, or until `unfreeze`.
+/// login could run that statement through a `SECURITY DEFINER` function. So if the tenant has such a function, this
+/// step locks out the tenant's logins. They can connect again after the switch to the target, or after `unfreeze`.
 pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     if let Some(external) = hosting.external() {
@@ -106,8 +106,8 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
         set_connection_limit(hosting, tenant, 0).await?;
         end_earlier_sessions(hosting, tenant).await?;
     }
-    // End earlier transactions, which may still call `nextval`: PostgreSQL checks that privilege only when a statement
-    // starts, or once in a transaction.
+    // End earlier transactions, because they may still be able to call `nextval`. PostgreSQL checks the privilege for
+    // that call only when a statement starts, or once in a transaction.
     end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
     let changes = freeze::changes(&mut session).await?;
     if !changes.is_empty() {
@@ -181,8 +181,8 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
     [RoleSuffix::A, RoleSuffix::B].map(|suffix| Ident::role(tenant, suffix))
 }
 
-/// Renames the database and keeps it. Also removes the tenant's roles from all its kept databases, so that the roles
-/// can be dropped.
+/// Renames the database and keeps it. In each of the tenant's kept databases, also removes everything that depends on
+/// the tenant's roles, so that the roles can be dropped.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {

@@ -59,7 +59,8 @@ pub(super) async fn create(context: &Context<'_>) -> StepResult {
     )))
 }
 
-/// Drops the roles. Success also proves that they own nothing, since PostgreSQL would otherwise refuse.
+/// Drops the roles. Success also proves that they owned nothing, because PostgreSQL refuses to drop a role that owns
+/// objects.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, context.tenant);
     hosting.desired_logins().revoke_all(&tenant.id)?;

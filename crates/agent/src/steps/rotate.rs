@@ -23,7 +23,8 @@ use crate::hosting::{BLOCKED, Hosting};
 /// The maximum number of attempts to alter a role. Each attempt waits at most 1.5 s for the lock.
 const TRIES_MAX: u32 = 12;
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// "tuple concurrently updated": the session that held the row has changed it.
+/// The SQLSTATE of "tuple concurrently updated". It means that the session that held the row's lock has changed the
+/// row.
 const CHANGED_MEANWHILE: &str = "XX000";
 /// The SQLSTATEs of a wrong password, and of a role that may not log in.
 const LOGIN_REFUSED: [&str; 2] = ["28P01", NOT_ADMITTED];
@@ -55,12 +56,12 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         true => Proof::of(format!("login {}: accepts the new password", role.as_str())),
         false => set(context, &role, next).await?,
     };
-    // Skip this after a leak, so that nothing delays replacing the password.
+    // Skip this if the password has leaked, so that nothing delays its replacement.
     if !context.leaked {
         large_objects::share_between_logins(hosting.server(), &tenant.id).await?;
     }
-    // After a leak, do not wait for standbys. A standby that lacks the next password does less harm than a leaked
-    // password that stays valid.
+    // If the password has leaked, do not wait for standbys. A standby that lacks the next password does less harm
+    // than a leaked password that stays valid.
     let timeout = (!context.leaked).then_some(context.timeout);
     let standby_lines = match hosting {
         Hosting::Own(host) => standbys::wait_for_replay(host, timeout, None).await?,
@@ -120,8 +121,8 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     close(context, Some(context.timeout)).await
 }
 
-/// Undoes `prepare` by disabling the inactive login. Its password was never published, so this does not wait for
-/// standbys.
+/// Undoes `prepare` by disabling the inactive login. This does not wait for standbys, because no client was ever given
+/// that login's new password.
 pub(super) async fn undo_prepare(context: &Context<'_>) -> StepResult {
     close(context, None).await
 }
@@ -148,7 +149,8 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
         role.as_str(),
         Ident::role(&tenant.id, tenant.active_slot.ending()).as_str()
     ));
-    // An undo passes no timeout. Its password was never published, so the login can have no session on a standby.
+    // Only `undo_prepare` passes no timeout. In that case the login's password was never published, so the login can
+    // have no session on a standby.
     let former = timeout.map(|_| &role);
     let standby_lines = match hosting {
         Hosting::Own(host) => standbys::wait_for_replay(host, timeout, former).await?,
@@ -235,8 +237,8 @@ async fn has_saved_verifier(hosting: &Hosting, role: &Ident) -> Result<Option<bo
     Ok(Some(same == 1))
 }
 
-/// Verifies that only the active login can log in. If the account can read verifiers, it also verifies that the other
-/// login has no password.
+/// Verifies that only the active login can log in. If the agent's account can read password verifiers, this also
+/// checks that the inactive login has no password.
 async fn prove_one_is_left(hosting: &Hosting, tenant: &TenantSpec) -> Result<(), Error> {
     let names = [Slot::A, Slot::B].map(|slot| Ident::role(&tenant.id, slot.ending()).as_str().to_owned());
     let usable: Vec<String> = sqlx::query_scalar(hosting.server().fill(

@@ -105,7 +105,7 @@ async fn migrate(
     grant(context, channel).await?;
     let login = Ident::role(tenant, context.tenant.active_slot.ending());
     privileges::verify(hosting.server(), tenant, &login, &channel.setup).await?;
-    // Make a finding a permanent error, because running the command again would not fix it.
+    // If the isolation check reports a finding, fail permanently. Running the command again would not fix the finding.
     let checked = isolation_check::audit(context).await.map_err(|error| match error.code() {
         "FINDING" => error.for_good(),
         _ => error,
@@ -190,8 +190,8 @@ async fn create_extensions(context: &Context<'_>, names: &[String]) -> Result<()
     Ok(())
 }
 
-/// Refreshes the grants as the migration role. Logging in also changes that role's password and ends its other
-/// sessions, which locks the command out.
+/// Logs in as the migration role and refreshes the grants. `migrator::open` also changes that role's password and ends
+/// its other sessions, so the command is locked out.
 async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let mut session = migrator::open(hosting.server(), tenant).await?;

@@ -1,7 +1,7 @@
 //! The step `probe` on a shared server, where privileges alone keep a tenant out of other databases.
 //!
-//! PostgreSQL checks the `CONNECT` privilege only after it has accepted the password, so each attempt must be a real
-//! login. The probe connects only to databases that Reeve manages.
+//! PostgreSQL checks the `CONNECT` privilege only after it has accepted the password, so the probe must use the
+//! tenant's real password in each attempt. The probe connects only to databases that Reeve manages.
 
 use reeve_database::Error;
 use reeve_database::identifiers::Ident;

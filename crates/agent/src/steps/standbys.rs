@@ -33,7 +33,8 @@ const STREAMING: &str = "SELECT r.application_name, \
       AND (r.replay_lsn IS NOT NULL OR r.backend_start > clock_timestamp() - interval '10 s') \
       AND r.pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active AND slot_type = 'logical') \
     ORDER BY 2";
-/// The physical slots without a connected standby. `$1`: the prefix of members' slots.
+/// Lists the physical slots without a connected standby. The slots of group members have the prefix `$1`, which the
+/// query strips from their names.
 const INACTIVE_SLOTS: &str = "SELECT regexp_replace(slot_name, '^' || $1, '') FROM pg_replication_slots \
     WHERE slot_type = 'physical' AND NOT active ORDER BY 1";
 
@@ -53,7 +54,7 @@ struct Standby {
 /// It does not wait for standbys that are disconnected or intentionally delayed, but the lines name them. For a member
 /// of the group, it waits at most `MEMBER_TIMEOUT`.
 ///
-/// `former`: a disabled login that may still have sessions on a standby.
+/// `former` is a disabled login that may still have sessions on a standby.
 pub(super) async fn wait_for_replay(
     host: &Host,
     timeout: Option<Duration>,
@@ -126,7 +127,7 @@ async fn describe_standbys(
     Ok(lines)
 }
 
-/// Warns of sessions that may remain on a standby, which a primary cannot terminate.
+/// Warns that sessions may remain on a standby. A primary cannot terminate those sessions.
 fn open_sessions_warning(former: &Ident) -> String {
     let login = former.as_str();
     format!("standbys: open sessions of {login} are not terminated on unmanaged standbys")

@@ -13,7 +13,8 @@ use reeve_storage::backup::{Expected, Repository, both_failed, create_key, missi
 use reeve_storage::store::{Reason, Store, StoreError};
 use zeroize::Zeroizing;
 
-/// How long to wait for a store to return a key before falling back to the store's copy.
+/// How long to wait for a store to return a key. After that, the agent falls back to the store's copy, which is a
+/// second store that holds the same backups.
 const FIRST_STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches the credentials for a backup's store and for that store's copy, if any. Also validates the tenant id and
@@ -27,7 +28,8 @@ pub(crate) async fn stores_of(
     named_store(api, &backup.store).await
 }
 
-/// Fetches the credentials for a store and for its copy, if any. An unfinished step of this agent must use the store.
+/// Fetches the credentials for a store and for its copy, if any. The registry returns them only if this agent has an
+/// unfinished step that uses the store.
 pub(crate) async fn named_store(
     api: &Api,
     name: &str,

@@ -1,4 +1,5 @@
-//! Tests a store from this member, with the requests that backups and pgBackRest will make.
+//! Tests whether this member can use a backup store. The test makes the same requests that backups and pgBackRest will
+//! make.
 //!
 //! ```text
 //! check-ID-MEMBER/             Reeve's test objects, deleted at once
@@ -106,7 +107,8 @@ impl Check {
         read_key(store, first).await.map(drop).map_err(why)
     }
 
-    /// Whether this check's marker also appears in the original store. False if the original cannot be read.
+    /// Whether this check's marker also appears in `original`, the store whose backups are to be copied to the tested
+    /// store. If it does, both stores are the same place. Returns false if `original` cannot be read.
     async fn shows_in(&self, original: &StoreAccess) -> bool {
         let reading = async { store::open(original)?.read(&self.marker()).await };
         matches!(timeout(ORIGINAL_TIMEOUT, reading).await, Ok(Ok(Some(_))))

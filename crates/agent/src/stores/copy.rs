@@ -21,7 +21,7 @@ use crate::hosting::Hosting;
 
 /// After this long, a round does not start copying another backup. Progress is reported only when a round ends.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// The interval between requests for orders. For each request, the registry reads the group's entire catalog.
+/// How often the agent asks the registry what to copy. For each request, the registry reads the group's entire catalog.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 /// The interval between rounds while there is nothing new.
 const IDLE_EVERY: Duration = Duration::from_secs(300);
@@ -41,7 +41,8 @@ pub(super) struct Copier {
 struct Rounds {
     running: JoinSet<Round>,
     retry: Backoff,
-    /// The state that triggered the last round, and when that round began. `None` if the round left work unfinished.
+    /// A summary of the state that triggered the last round, and the time at which that round began. `None` if the
+    /// round left work unfinished.
     settled: Option<(String, Instant)>,
 }
 

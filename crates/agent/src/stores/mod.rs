@@ -24,8 +24,8 @@ use crate::hosting::Hosting;
 const SYNC_EVERY: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The store checks that the registry currently lists. When a check's sender in `open` is dropped, the check deletes
-/// its test objects.
+/// Tracks the checks of backup stores that the registry has ordered. `open` holds a sender for each check that the
+/// registry still lists. When that sender is dropped, the check deletes its test objects.
 #[derive(Default)]
 struct Checks {
     open: BTreeMap<String, oneshot::Sender<()>>,

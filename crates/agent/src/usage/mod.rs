@@ -101,7 +101,8 @@ async fn sample(
             Ok(()) = orders.changed() => ticks.reset(),
         }
         let wanted = orders.borrow_and_update().clone().unwrap_or_default();
-        // A spare agent has nothing to measure: the acting agent reports the same server.
+        // If an external server has several agents, only the acting agent measures it. A spare agent publishes an
+        // empty sample.
         if disks.is_none() && !hosting.is_ready() {
             publish.send_replace(Arc::default());
             continue;

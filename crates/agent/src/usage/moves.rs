@@ -1,7 +1,7 @@
 //! Limits how much WAL the replication slot of a move retains, and cleans up after abandoned moves.
 //!
-//! This work cannot be part of a step, because the source is not always running a step. It runs no step while the
-//! target loads the copy, nor after a registry restore or a failover.
+//! This work cannot be part of a step, because the move's source group is not always running a step. The source runs
+//! none while the target loads the copy, or after a registry restore or a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -78,8 +78,8 @@ async fn limit_slots(server: &Server, disk: Option<&Disk>) -> Result<(), Error> 
     Ok(())
 }
 
-/// Stops the move's publication if a table has lost its key. PostgreSQL refuses updates to a published table without a
-/// replica identity, and the step `follow_changes` may not notice the problem for hours.
+/// Stops the move's publication if a table has lost its replica identity, such as its primary key. PostgreSQL refuses
+/// updates to such a table while it is published, and the step `follow_changes` may not notice the problem for hours.
 async fn keep_writable(server: &Server, slot: &Slot) {
     let (Ok(tenant), true) = (TenantId::parse(&slot.database), source::is_name(&slot.name)) else {
         return;

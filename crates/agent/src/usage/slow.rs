@@ -78,7 +78,7 @@ impl SlowLog {
                 true => slow::sample_interval(threshold_ms),
                 false => IDLE_PAUSE,
             };
-            // After a failed sample it is not known which statements have ended.
+            // If sampling failed, the tracker cannot tell which statements have ended, so none is logged in this pass.
             let ended = sampled.map(|runs| tracker.advance(runs)).unwrap_or_default();
             let dropped = ended.into_iter().filter_map(|run| queue.try_send(run).err()).count();
             if dropped > 0 {

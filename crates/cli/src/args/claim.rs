@@ -1,4 +1,5 @@
-//! Parses tenant claims given on the command line.
+//! Parses tenant claims given on the command line. A claim is a slug, domain, header or subject that identifies a
+//! tenant.
 
 use reeve_client::Selector;
 use reeve_client::v1::claim::Kind;
@@ -7,7 +8,7 @@ use reeve_domain::values::{Claim, Slug, WordError};
 
 use crate::failure::Failure;
 
-/// Like `Selector::parse`, but a slug may have capitals and surrounding spaces do not matter.
+/// Like `Selector::parse`, but ignores surrounding spaces and accepts capital letters in a slug.
 pub fn selector(text: &str) -> Result<Selector, Failure> {
     let text = text.trim();
     // Only header values and subjects are case-sensitive.
@@ -34,8 +35,8 @@ pub fn kind(claim: &Claim) -> Kind {
 pub fn from_flags(flags: [(&str, Kind, &Vec<String>); 3]) -> Result<Vec<Claim>, Failure> {
     let mut claims = Vec::new();
     for (flag, kind, texts) in flags {
-        // Skip the empty item after a trailing comma. If all items are empty, the user probably passed an unset shell
-        // variable, so let parsing fail.
+        // Skip empty items, such as the item after a trailing comma. But if all items are empty, let parsing fail,
+        // because the user probably passed an unset shell variable.
         let is_list = texts.iter().any(|text| !text.trim().is_empty());
         for text in texts.iter().map(|text| text.trim()) {
             if text.is_empty() && is_list {

@@ -90,7 +90,8 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
 /// stored. Also omits the id of a backup that the operation would have taken.
 pub fn unborn(mut operation: v1::Operation) -> Operation {
     use v1::operation::Kind::{Drill, Verify};
-    // A restore from an existing backup knows that backup's data time in advance. A restore by time takes a new backup.
+    // A planned restore has a `data_time` only if it reads an existing backup. A point-in-time restore takes a new
+    // backup instead.
     let takes_backup = operation.steps.iter().any(|step| step.name == "take_backup");
     let is_check = matches!(operation.kind(), Verify | Drill) && !takes_backup;
     let reads_existing_backup = operation.data_time.is_some() || is_check;

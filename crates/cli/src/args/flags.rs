@@ -33,8 +33,8 @@ const LOWER_CASE: [&str; 20] = [
 /// Commands whose `name` argument is always lower case. Elsewhere, `name` may name a context, which is case-sensitive.
 const LOWER_CASE_NAME: [&str; 3] = ["create", "init", "join-token"];
 
-/// Maps API fields to the arguments that set them. A field that is not listed maps to the argument that is named like
-/// the last part of the field's path.
+/// Maps API fields to the arguments that set them. If a field is not listed, the last part of its path is taken as the
+/// argument's name.
 const ARGUMENTS: [(&str, &[&str]); 26] = [
     ("rules", &["mask", "rules"]),
     ("secret_key", &["mask_key_file", "secret_key"]),

@@ -1,7 +1,7 @@
 //! Handles commands and flags that users know from other tools but that `reeve` does not have. The parser either
 //! corrects the word or names the right command in the error.
 //!
-//! Only a word that clap has rejected is corrected, so a flag's value and the words after `--` never change.
+//! The parser corrects a word only if clap has rejected it. So it never changes a flag's value or the words after `--`.
 
 use std::ffi::OsString;
 
@@ -210,7 +210,7 @@ fn noun_first(path: &str, command: &Command, verb: &str, noun: &str) -> Option<S
     Some(format!("the noun comes first: 'reeve {}'", words.trim_start()))
 }
 
-/// The tip for a flag that users try on any command.
+/// The tip for a common flag of other tools, such as `--yes`, that users may try on any command.
 fn flag_tip(command: &Command, flag: &str) -> Option<String> {
     let find = |long: &str| command.get_arguments().find(|arg| arg.get_long() == Some(long));
     let takes_tenant = command.get_positionals().any(|arg| arg.get_id() == "tenant");

@@ -80,8 +80,8 @@ impl MoveArgs {
         (options != v1::MoveOptions::default()).then_some(options)
     }
 
-    /// Refuses the flags that a registry before release 0.3 would ignore. Such a registry always moves a tenant
-    /// offline, and switches without waiting.
+    /// Fails if the registry is older than release 0.3 and would ignore one of the given flags. Such a registry always
+    /// moves a tenant offline, and switches without waiting.
     pub async fn check_supported(self, session: &Session, not_done: &str) -> Result<(), Failure> {
         let ignored = match self.switching {
             _ if self.online_only => "--online-only",

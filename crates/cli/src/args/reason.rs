@@ -19,7 +19,7 @@ pub fn add(command: Command, path: &str) -> Command {
     command.arg(Arg::new(ID).long(ID).value_name("TEXT").help(help).help_heading(None))
 }
 
-/// The value of `--reason`, if this verb is one to which `add` adds the flag.
+/// The value of `--reason`. `None` if the flag was not given, or if the verb did not get the flag from `add`.
 pub fn given(verb: &str, matches: &ArgMatches) -> Option<String> {
     let levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
     let last = levels.last().filter(|_| needs_reason(verb))?;

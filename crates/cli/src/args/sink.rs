@@ -9,7 +9,8 @@ use reeve_client::v1;
 use crate::failure::Failure;
 use crate::files;
 
-// The fields are named as in the API, so that `flags::name_in` can replace a field in an error by its flag.
+// The fields have the same names as in the API. When an error names an API field, `flags::name_in` can then show the
+// matching flag instead.
 #[derive(Debug, Args)]
 pub(crate) struct CredentialArgs {
     /// A PEM file with the only CAs to trust.

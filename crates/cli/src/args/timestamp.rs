@@ -53,7 +53,7 @@ impl TimeArg {
         Some((time, format!("--time '{}' means {time}{how}", self.text)))
     }
 
-    /// Explains how the text was interpreted. For commands in which `latest` means the end of a WAL archive.
+    /// Explains how the text was interpreted. Use this in commands where `latest` means the end of a WAL archive.
     pub fn explain_for_archive(&self) -> String {
         match self.resolve(&RestoreWindow::default()) {
             Some((_, line)) => line,

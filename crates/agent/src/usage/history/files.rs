@@ -15,7 +15,7 @@ const FORMAT: u8 = 1;
 const SUFFIX: &str = ".samples";
 
 /// Reads all files. If a file is unreadable, its five minutes of samples are lost, and the next save deletes the file.
-/// It cannot be kept, because the agent could not remove an erased tenant's samples from it.
+/// The file must go, because the agent would be unable to remove an erased tenant's samples from it.
 pub(super) fn load(folder: &Path) -> Ring {
     let (mut ring, mut unreadable) = (Ring::default(), 0);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -8,7 +8,7 @@ use reeve_domain::group::usage::Load;
 use reeve_domain::monitoring::history::{INTERVALS, Point, interval_of, window};
 use reeve_domain::{Stamp, TenantId};
 
-/// The tenant that a series describes. `None`: all tenants of the member together.
+/// The tenant that a series describes. `None` means all of the member's tenants together.
 pub(super) type Subject = Option<TenantId>;
 /// All points of one interval.
 pub(super) type Interval = Vec<(Subject, Point)>;
@@ -71,7 +71,8 @@ impl Ring {
         &mut points[index]
     }
 
-    /// Removes points that are older than 24 hours, or more than 24 hours in the future because the clock was set back.
+    /// Removes points that are older than 24 hours. Also removes points that are more than 24 hours in the future,
+    /// which can happen if the clock was set back.
     pub(super) fn expire(&mut self, now: Stamp) {
         let is_kept = |point: &Point| point.interval().abs_diff(interval_of(now)) < INTERVALS;
         self.series.retain(|_, points| {

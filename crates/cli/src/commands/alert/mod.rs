@@ -120,7 +120,8 @@ async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alert
         api.alerts().list_alerts(session.ask(request)).await
     })
     .await?;
-    // A registry of release 0.2 ignores the filters. It can be recognized because it leaves `message` empty.
+    // A registry that runs release 0.2 ignores the filters. Such a registry also leaves `message` empty, so check for
+    // that.
     if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
         return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
     }
@@ -158,7 +159,7 @@ async fn test(args: TestArgs, session: &Session) -> Result<(), Failure> {
     if !args.trial.dry_run {
         return session.print(&Alerts { alerts, freshness: None });
     }
-    // The alert was never stored, so no command would find its id.
+    // A dry run does not store the alert. Hide the alert's id, because no other command could look it up.
     for alert in &mut alerts {
         alert.id.clear();
     }

@@ -1,4 +1,5 @@
-//! `reeve audit export`: writes every record of every shard, followed by the chain heads.
+//! `reeve audit export`: writes every record of every shard, followed by the head of each shard's hash chain. A shard
+//! is the audit log of one tenant, or of the fleet.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};

@@ -25,8 +25,8 @@ use crate::session::Session;
 pub struct Summary {
     pub shards: usize,
     pub records: u64,
-    /// The head of each shard's hash chain, sorted by shard name. Modifying a chain changes its head. A copy of the
-    /// heads that is stored separately therefore reveals tampering with the export.
+    /// The head of each shard's hash chain, sorted by shard name. Any change to a chain changes its head. So an
+    /// auditor who keeps a separate copy of the heads can detect tampering with the export.
     pub heads: Vec<(String, Head)>,
 }
 

@@ -78,7 +78,8 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
     follow(session, shard, next).await
 }
 
-/// Fetches the newest records. Fetches one even if `limit` is 0, because `--follow` needs a position to start from.
+/// Fetches the newest records. Fetches one record even if `limit` is 0, because `--follow` needs a position to start
+/// from.
 async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<Entry>, Failure> {
     let newest = limit.max(1);
     let request = v1::TailRecordsRequest { shard: shard.to_owned(), newest, ..Default::default() };
@@ -87,8 +88,8 @@ async fn newest(session: &Session, shard: &str, limit: u64) -> Result<VecDeque<E
     while let Some(answer) = stream.message().await? {
         let Some(record) = answer.record else { continue };
         records.push_back(Entry::of(&record_of(record)?)?);
-        // The stream can exceed the limit `newest`: records may be added during the call, and an older node ignores
-        // the limit.
+        // The stream can return more than `newest` records. New records may be added during the call, and an older
+        // node ignores the limit.
         if records.len() as u64 > newest {
             records.pop_front();
         }

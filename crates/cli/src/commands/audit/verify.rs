@@ -33,7 +33,7 @@ pub enum VerifyError {
     /// The chain is broken.
     #[error("line {line}: {broken}")]
     Chain { line: u64, broken: ChainBreak },
-    /// The export does not contain a chain head that is in the auditor's checkpoint.
+    /// The auditor's checkpoint has a chain head that is missing from the export.
     #[error("shard {shard} {why}")]
     Checkpoint { shard: String, why: String },
 }

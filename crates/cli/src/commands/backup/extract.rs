@@ -62,7 +62,8 @@ struct Search {
     has_no_key: bool,
     /// The root key does not decrypt the tenant's key.
     is_locked: bool,
-    /// The error from decrypting the tenant's key. Set only if the error names a missing key or key provider.
+    /// Why the tenant's key could not be decrypted. Set only if the error names another key or a key provider that
+    /// decryption needs.
     needs: Option<String>,
 }
 
@@ -172,7 +173,7 @@ async fn search_tenant(
     let repository = keys.others.iter().fold(repository, |repository, key| repository.with_other_key(key));
     for id in repository.backups().await? {
         match repository.find(&id).await {
-            // A slug never changes, so one manifest is enough to identify the tenant.
+            // A slug never changes. So if one manifest does not match `wanted`, none of this tenant's backups does.
             Ok(Some(manifest))
                 if wanted.is_some_and(|name| name != manifest.slug && name != tenant.as_str()) =>
             {

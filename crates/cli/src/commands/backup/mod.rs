@@ -79,7 +79,7 @@ struct Which {
     /// The backup's id
     #[arg(default_value = LATEST, value_name = "BACKUP")]
     id: String,
-    /// The backup's id as an option, which is the form that `reeve restore` takes
+    /// The backup's id, given with --backup as in `reeve restore`
     #[arg(long, conflicts_with = "id", hide = true)]
     backup: Option<String>,
 }
@@ -168,8 +168,8 @@ async fn verify(args: Verify, session: &Session) -> Result<(), Failure> {
     finish(session, would, response.into_inner().operation, args.trial, &args.wait).await
 }
 
-/// A tenant's store, its last backup, and the databases that restores have replaced. Empty if the registry is too old
-/// to support backups.
+/// Fetches a tenant's backup summary: its store, its last backup, and the old databases that were kept after restores.
+/// The summary is empty if the registry is too old to support backups.
 pub(crate) async fn summary_of(session: &Session, tenant: &str) -> Result<v1::BackupSummary, Failure> {
     let request = v1::ListBackupsRequest { tenant: tenant.to_owned(), read: None };
     match session.api()?.backups().list_backups(session.ask(request)).await {

@@ -38,7 +38,7 @@ pub struct Remove {
 
 pub(super) async fn run(args: Remove, session: &Session) -> Result<(), Failure> {
     let id = args.id.trim().to_ascii_lowercase();
-    // `latest` is refused, because repeating the command would remove another backup.
+    // Refuse `latest`, because it would name a different backup each time the command is repeated.
     if id == LATEST {
         let fix = format!("give its id, from `reeve backup ls {}`", args.tenant);
         return Err(Failure::usage(NOT_REMOVED, "a backup cannot be removed as `latest`").fix(fix));

@@ -26,7 +26,7 @@ pub struct Store {
     /// Set if this store is a copy of another store.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<StoreCopy>,
-    /// Whether the store may not hold the registry's own backups.
+    /// True if the store is not allowed to hold the registry's own backups.
     no_registry_backups: bool,
     /// Set if the store gets the registry's own backups.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,7 +35,7 @@ pub struct Store {
 
 #[derive(Serialize)]
 struct RegistryBackups {
-    /// False until the responding node has listed the store.
+    /// False until the node that answered the request has listed the registry's backups in the store.
     listed: bool,
     newest_time: String,
     newest_age_ms: Option<u64>,
@@ -310,8 +310,8 @@ impl From<v1::Backup> for Backup {
 }
 
 impl Backup {
-    /// The backup's state for the text output. It splits the JSON output's state "verified" into three cases,
-    /// according to the last attempt to load the backup.
+    /// The backup's state for the text output. Where the JSON output has only "verified", the text also shows whether
+    /// the last attempt to load the backup failed or succeeded.
     fn checked(&self) -> String {
         match self.state.as_str() {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
@@ -370,15 +370,15 @@ pub struct Summary {
     replaced: Vec<Replaced>,
     delete_time: String,
     undelete_until: String,
-    /// The times that can be restored.
+    /// The times to which the tenant can be restored.
     window: Option<Window>,
 }
 
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// If a WAL archive is no longer being written, these are the times after its last status report. Only a restore
-    /// can show whether the archive covers these times.
+    /// Times that a WAL archive may or may not cover. They follow the last status report of an archive that is no
+    /// longer being written. Only a restore can show whether the archive covers them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty if it does.

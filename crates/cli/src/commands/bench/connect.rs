@@ -60,7 +60,8 @@ pub async fn run(plan: ConnectArgs, session: &Session) -> Result<Report, Failure
     }
     asking.close().await;
 
-    // From here on, work as a service does: with a cache that a watch keeps current.
+    // From here on, use the client as an application would: it caches tenants, and a watch stream keeps the cache up
+    // to date.
     let fleet = fleet(true)?;
     fleet.ready().await?;
     let [mut password, mut inside, mut first, mut second] = [(); 4].map(|()| Tally::default());

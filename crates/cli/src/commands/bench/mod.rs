@@ -19,8 +19,8 @@ use crate::session::{Session, duration};
 
 /// The number of concurrent calls per connection. It stays below the 200 that the HTTP/2 servers allow.
 const PER_CONNECTION: usize = 100;
-/// The default limit on writes per run. Writes are limited because each leaves an audit record, and the registry keeps
-/// each request id for a day.
+/// The default limit on writes per run. There is a limit because each write leaves an audit record, and the registry
+/// keeps each write's request id for a day.
 const CHANGES_MAX: u64 = 20_000;
 
 /// Measure throughput and latency

@@ -49,8 +49,8 @@ pub struct Add {
     copy_of: Option<String>,
     /// Keep the registry's own backups out of this store.
     ///
-    /// Those backups name the tenants of all regions. They go to the first store that was added and may hold them, and
-    /// to that store's copy.
+    /// The registry's backups contain the names of tenants from all regions. They go to the oldest store that does not
+    /// have this option, and to that store's copy.
     #[arg(long)]
     no_registry_backups: bool,
     /// Undo --no-registry-backups
@@ -225,8 +225,9 @@ async fn gets_registry_backups(session: &Session, name: &str) -> bool {
     stores.iter().any(|store| store.name == name && store.registry_backups.is_some())
 }
 
-/// Prints a note if an earlier store of the region has a copy, but the added store, which receives the new backups,
-/// has no copy. A copy mirrors one particular store, so it does not cover a store that is added later.
+/// Prints a note if the region's new backups are not copied, although an earlier store of the region has a copy. New
+/// backups go to the added store. A copy mirrors one particular store, so it does not cover a store that is added
+/// later.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);

@@ -67,7 +67,7 @@ impl ToolArgs {
         self.search_path.iter().map(|name| sql_name(name)).collect()
     }
 
-    /// The options for reading the folder. `channel` is empty before its first push.
+    /// The options for reading the folder. `channel` has only default values if it has never been pushed.
     pub(super) fn options(&self, channel: &v1::SchemaChannel) -> Options {
         let (schema, table) = self.history(Layout::Flyway, channel).unwrap_or_default();
         let path = self.search_path();

@@ -121,9 +121,10 @@ impl Planned<'_> {
             || self.request.baseline.iter().any(|baseline| baseline.name == *name)
     }
 
-    /// Whether the push adds or repairs a version that the baseline replaces. The first trial runs the baseline, as a
-    /// new tenant does, and so skips that version. Existing tenants do run the version, so it needs a second trial
-    /// without the baseline.
+    /// Whether the push adds or repairs a version that the baseline replaces.
+    ///
+    /// Such a version needs a second trial, without the baseline. The first trial runs the baseline instead of the
+    /// version, as a new tenant does. But existing tenants run the version itself.
     pub(super) fn stores_squashed(&self) -> bool {
         let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
         let is_first_push = self

@@ -18,8 +18,8 @@ pub(crate) fn label(name: &str, number: u32) -> String {
 pub(crate) struct Versions(pub v1::SchemaChannel);
 
 impl Versions {
-    /// Fetches the versions. They are empty if the caller may not read the channel's files. Version names are then sent
-    /// as they were typed, and the registry resolves them.
+    /// Fetches the versions. The list is empty if the caller may not read the channel's files. In that case, the CLI
+    /// sends version names as the user typed them, and the registry resolves them.
     pub(crate) async fn of(session: &Session, channel: &str) -> Result<Versions, Failure> {
         match super::get(session, channel).await {
             Ok(schema) => Ok(Versions(schema)),
@@ -72,8 +72,8 @@ impl Versions {
 
     /// Returns the number of the version that was `found` for `text`.
     ///
-    /// If `text` is a bare number, it is read as a position in the channel, and a note shows the user which file that
-    /// is. The number may also match another version's name. In that case, if `may_ask` is set, the user chooses
+    /// If `text` is a bare number, it is read as a position in the channel, and a note names the file at that
+    /// position. The number may also match another version's name. In that case, if `may_ask` is set, the user chooses
     /// between the two versions.
     pub(crate) fn settle(
         &self,

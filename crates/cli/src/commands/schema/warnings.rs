@@ -44,7 +44,8 @@ pub(super) fn report(session: &Session, folder: &Folder, added: &[String]) -> Ve
             session.say(&format!("warning: this down script cannot run: {error}"));
         }
     }
-    // Show the last warnings, because in a long history only the newest versions will run on live tenants.
+    // If there are too many warnings, show the last ones. In a long history, only the newest versions will run on
+    // live tenants.
     let hidden = warnings.len().saturating_sub(SHOWN_MAX);
     if hidden > 0 {
         session.say(&format!(

@@ -60,8 +60,8 @@ async fn drops(
     parse().map_err(|error| error.to_string())
 }
 
-/// Prints the scripts. If `may_ask` is set, a user at a terminal must confirm; `stays` is the error message if they
-/// decline.
+/// Lists the scripts and what they drop. If `may_ask` is set, a user at a terminal must confirm. `stays` is the error
+/// message if the user declines.
 pub(crate) fn confirm(
     session: &Session,
     versions: &Versions,

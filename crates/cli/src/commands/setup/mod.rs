@@ -123,7 +123,7 @@ pub async fn run(args: Setup, session: &Session) -> Result<(), Failure> {
     session.print(&Summary::new(&machine, args.name, group, url)?)
 }
 
-/// The login name, unless it is root's or is not a valid name.
+/// Derives the admin's name from the login name. Returns `admin` if the login is `root` or is not a valid name.
 fn admin_name(login: &str) -> String {
     let valid = name(&login.replace(['.', '_'], "-")).ok();
     valid.filter(|name| name != "root").unwrap_or_else(|| "admin".to_owned())

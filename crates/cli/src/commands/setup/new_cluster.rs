@@ -1,7 +1,8 @@
 //! Creates the cluster's files once, and gives them to the node and the admin.
 //!
-//! The files wait in a folder until the node and the admin both have theirs. That folder is removed before the node
-//! first starts, so the files can never create a second cluster with the same id.
+//! The files stay in a staging folder until both the node's files and the admin's files have been installed. That
+//! folder is removed before the node first starts, so the files can never be used to create a second cluster with the
+//! same id.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ pub(super) struct NewCluster<'a> {
 }
 
 impl NewCluster<'_> {
-    /// Checks that this machine is unused, or holds what an earlier run with the same options installed.
+    /// Checks that this machine is unused, or that an earlier run set it up with the same options.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let (machine, waiting) = (self.machine, self.waiting());
         if waiting.exists() {
@@ -96,7 +97,7 @@ impl NewCluster<'_> {
         Ok(())
     }
 
-    /// The admin's context, if it leads to this machine's node.
+    /// Returns the admin's saved CLI context. Fails unless the context lists this machine's node.
     fn saved_context(&self) -> Result<Context, Failure> {
         let (account, api) = (&self.machine.account, self.machine.advertised().api);
         account.context(self.name)?.filter(|context| context.nodes.contains(&api)).ok_or_else(|| {

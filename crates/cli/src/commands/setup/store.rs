@@ -33,8 +33,8 @@ impl FirstStore {
         }
     }
 
-    /// Checks that no other cluster uses the store. Unless `is_read_only`, also writes and deletes a test object in a
-    /// bucket.
+    /// Checks that no other cluster uses the store. If the store is a bucket and `is_read_only` is false, also writes
+    /// and deletes a test object.
     pub(super) async fn check(&self, is_read_only: bool) -> Result<(), Failure> {
         let (options, keys) = match self.folder() {
             // Opening a missing folder would create it.
@@ -81,7 +81,7 @@ impl FirstStore {
 
     pub(super) async fn add(self, region: &str, admin: &Session) -> Result<(), Failure> {
         let added = store::add_with_defaults(self.url, region, self.bucket, admin).await;
-        // The advice of `backup store add` names flags that this command does not have.
+        // Replace the hint of `backup store add`, because it names flags that `reeve setup` does not have.
         added.map_err(|failure| failure.fix("correct that, and run the command again"))
     }
 }

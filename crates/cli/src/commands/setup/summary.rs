@@ -1,4 +1,4 @@
-//! The result of `reeve setup`: what runs, the key to keep, and the next commands.
+//! The output of `reeve setup`: the new cluster's details, the root key to keep, and the commands to run next.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::output::{Page, Show, pairs};
 
-/// It holds the root key, so it does not implement `Debug`.
+/// This type does not implement `Debug`, because it holds the root key.
 #[derive(Serialize)]
 pub(super) struct Summary {
     cluster: String,
@@ -21,7 +21,7 @@ pub(super) struct Summary {
     store: String,
     context_file: PathBuf,
     root_key_file: PathBuf,
-    /// `None` if the file was removed, after the cluster changed to another key provider.
+    /// `None` if `root_key_file` was removed after the cluster switched to another key provider.
     root_key: Option<String>,
 }
 

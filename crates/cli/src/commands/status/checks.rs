@@ -21,9 +21,10 @@ pub type Found = Result<Vec<Finding>, Failure>;
 /// At most this many problems of one kind are listed. If there are more, a final finding names the command that lists
 /// them all.
 const NAMED_MAX: usize = 10;
-/// A failed maintenance run is reported for this long. After that, even a job that runs only weekly has a newer run.
+/// A failed maintenance run is reported for this long. By then, even a weekly job has run again.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
-/// The kinds of `cluster check` notes that mean "could not be checked". Notes of other kinds are not shown here.
+/// `cluster check` reports a note of one of these kinds when it could not check something. `reeve status` leaves out
+/// notes of other kinds.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
 pub fn registry(view: &ClusterView) -> Vec<Finding> {
@@ -34,7 +35,8 @@ pub fn registry(view: &ClusterView) -> Vec<Finding> {
 
 pub async fn groups(session: &Session, view: &Result<ClusterView, Failure>) -> Found {
     let view = view.as_ref().map_err(Failure::clone)?;
-    // `fetch_view` returns no group alarms if the caller may not list groups. Repeat the call to report that error.
+    // If the caller may not list groups, `fetch_view` hides the error and returns no group alarms. List the groups
+    // again here, so that the error is reported.
     group::list(session, "", node_status::stale().read).await?;
     Ok(of_alarms(view.group_alarms.clone()))
 }

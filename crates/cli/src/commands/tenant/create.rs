@@ -148,7 +148,8 @@ fn not_created(status: tonic::Status, slug: &str) -> Failure {
     }
 }
 
-/// Clears a dry run's ids, since the real ones are assigned when the tenant is created.
+/// Clears the ids and times in the tenant that a dry run returned. The real values are assigned only when the tenant
+/// is created.
 fn unborn(tenant: v1::Tenant) -> v1::Tenant {
     v1::Tenant {
         id: String::new(),

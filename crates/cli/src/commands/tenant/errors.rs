@@ -1,5 +1,5 @@
-//! `reeve tenant errors`: shows the full text of errors, including the values that are redacted in an operation's
-//! error.
+//! `reeve tenant errors`: shows the full text of a tenant's errors from PostgreSQL's log. The text includes the values
+//! that are redacted when an operation reports the same error.
 
 use clap::Args;
 use reeve_client::v1;

@@ -157,7 +157,7 @@ pub async fn run(mut args: Ls, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Joins the pages of a list, up to `limit` tenants. The result has a page token if there are more.
+/// Fetches up to `limit` tenants, page by page. The result has a page token if there are more tenants.
 pub async fn fetch(
     session: &Session,
     request: v1::ListTenantsRequest,

@@ -183,8 +183,8 @@ async fn status(named: &str, session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// The tenant's running move. It is fetched separately, because a move can run for days, and the tenant may have newer
-/// operations by then.
+/// Fetches the move that is in progress for the tenant, if any. A move can run for days, so it may not be the tenant's
+/// latest operation.
 async fn running_move(tenant: &v1::Tenant, session: &Session) -> Option<v1::Operation> {
     if tenant.current_operation.is_empty() {
         return None;

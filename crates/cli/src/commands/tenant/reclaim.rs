@@ -1,4 +1,5 @@
-//! `reeve tenant reclaim`: makes a database that the registry does not know a tenant again.
+//! `reeve tenant reclaim`: registers a database as a tenant again, after the registry has lost its record of that
+//! tenant.
 
 use clap::Args;
 use reeve_client::v1::{self, claim::Kind};
@@ -11,7 +12,7 @@ use crate::failure::{Failure, refused};
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
-/// Make a database that the registry does not know a tenant again
+/// Register a database as a tenant again, after the registry lost its record
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant reclaim t_0123456789ab cho-ray --channel ehr --domain cho-ray.example\n\nA restored registry lacks the tenants that are newer than its backup. `reeve status` and the report of a recovery name their databases. The tenant keeps its id and data, and gets new passwords. A reclaim that fails or is cancelled leaves the database in place."
@@ -36,7 +37,9 @@ pub struct Reclaim {
     /// The ICU locale that the tenant was created with. Later restores and moves use it
     #[arg(long, value_name = "LOCALE")]
     locale: Option<String>,
-    /// The group that has the database, if Reeve has not reported it. A lost group's WAL archive is read
+    /// The group that has the database, if Reeve has not reported the database
+    ///
+    /// If that group is lost, the database is restored from the group's WAL archive.
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     #[command(flatten)]

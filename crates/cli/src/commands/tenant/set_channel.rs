@@ -73,7 +73,7 @@ struct Place {
     names: schema::Versions,
     channel: String,
     version: u32,
-    /// Versions that the tenant has applied although it lacks an earlier version.
+    /// The versions that the tenant has applied after a gap. The first missing version is `version + 1`.
     later_versions: Vec<u32>,
     wanted_version: u32,
 }

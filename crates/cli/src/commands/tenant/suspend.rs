@@ -56,8 +56,8 @@ pub async fn suspend(args: Suspend, session: &Session) -> Result<(), Failure> {
     super::print(suspended, would, args.trial, session)
 }
 
-/// Returns the reason why the agent of the group's primary cannot enforce a suspension now. Returns `None` if the
-/// agent can enforce it, or if the group cannot be fetched.
+/// Checks whether the agent on the group's primary can enforce a suspension, and returns the reason if it cannot.
+/// Returns `None` if the agent has no problem, or if the group cannot be fetched.
 async fn pending_because(group: &str, session: &Session) -> Option<String> {
     let request = v1::GetGroupRequest { group: group.to_owned(), ..Default::default() };
     let answer = session.api().ok()?.groups().get_group(session.ask(request)).await;

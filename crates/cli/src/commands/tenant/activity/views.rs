@@ -187,7 +187,7 @@ fn time(ms: f64) -> String {
     }
 }
 
-/// A session whose statement was cancelled, or that was ended.
+/// The session that `--cancel` or `--terminate` signalled.
 #[derive(Debug, Serialize)]
 pub struct Signalled {
     pub member: String,

@@ -26,7 +26,8 @@ pub(super) enum Column {
     Ignored,
 }
 
-/// Each column's name, followed by aliases: the names that the same value has in flags and in JSON output.
+/// Each column's name, followed by its aliases. The aliases are the names that flags and JSON output use for the same
+/// value.
 const NAMES: [(&[&str], Column); 15] = [
     (&["slug", "tenant"], Column::Slug),
     (&["name", "display_name"], Column::Name),

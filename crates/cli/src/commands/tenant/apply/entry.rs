@@ -33,7 +33,8 @@ pub(super) struct Entry {
     pub connections: Option<u32>,
     pub locale: Option<String>,
     pub claims: BTreeSet<Claim>,
-    /// The kinds of claim for which `claims` is the complete list.
+    /// The kinds of claim (domain, header or subject) that the row specifies. For these kinds, `claims` replaces the
+    /// tenant's current claims.
     pub claim_kinds: BTreeSet<Kind>,
     pub labels: BTreeMap<String, String>,
     pub settings: BTreeMap<String, Setting>,

@@ -17,7 +17,8 @@ use crate::wait::{self, ExpectedOutcome};
 const AGAIN: &str = "run the same command again; it does only the remaining work";
 /// How long one call waits for an operation.
 const POLL: prost_types::Duration = prost_types::Duration { seconds: 5, nanos: 0 };
-/// The timeout of one such call. It is longer than `POLL`, to leave time to switch nodes or to elect a leader.
+/// The timeout of one `WaitOperation` call. It is longer than `POLL`, so that the client has time to switch nodes and
+/// the registry has time to elect a leader.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many times an update is tried if another client changes the tenant between the read and the write.
 const UPDATE_TRIES: usize = 3;

@@ -18,7 +18,8 @@ use crate::failure::{Exit, Failure};
 use crate::output::plain;
 use crate::session::Session;
 
-/// At most this many rows are checked or applied concurrently. This equals a server's default limit on operations.
+/// At most this many rows are checked or applied concurrently. The number equals the default limit on concurrent
+/// operations per server.
 pub(super) const AT_ONCE: usize = 8;
 
 /// The planned work for one row.
@@ -28,7 +29,7 @@ pub(super) struct Step {
     pub action: Action,
     /// Descriptions of the changes, for the report.
     pub details: Vec<String>,
-    /// Claims that this tenant gives up and another row takes.
+    /// The claims that move from this tenant to the tenant of another row.
     pub hands_over: BTreeSet<Claim>,
 }
 
@@ -71,8 +72,8 @@ pub(super) async fn make(
     Ok(steps)
 }
 
-/// The claims that a row wants but that another tenant currently has. Adds a problem for each such claim, unless the
-/// other tenant's row gives the claim up.
+/// Returns the claims that the file assigns to one tenant but that currently belong to another tenant. Adds a problem
+/// for each such claim, unless the current owner's row removes the claim.
 fn moving_claims(
     entries: &[(Position, Entry)],
     tenants: &[v1::Tenant],
@@ -279,7 +280,7 @@ async fn check_capacity(session: &Session, steps: &[Step], problems: &mut Proble
     Ok(())
 }
 
-/// Whether a failure concerns one row, and not the registry or the caller's rights.
+/// Whether a failure concerns only one row, as opposed to a registry error or a missing permission.
 pub(super) fn is_about_row(failure: &Failure) -> bool {
     !matches!(failure.exit, Exit::Error | Exit::Auth | Exit::Unavailable)
 }

@@ -6,8 +6,8 @@ use super::problems::Problems;
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// How many non-empty rows at the start of the file are searched for the header.
 const HEADER_ROWS_MAX: usize = 20;
-/// A sentinel that is appended as the last row. The `csv` crate lets an unclosed quote swallow the rest of the file,
-/// so a missing sentinel reveals such a quote.
+/// A sentinel that is appended as the last row, to detect an unclosed quote. After such a quote, the `csv` crate reads
+/// the rest of the file as one cell, so the sentinel does not appear as a row of its own.
 const END: &str = "\0";
 
 struct Record {
@@ -74,7 +74,7 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
     records.filter(|record| record.cells.iter().any(|cell| !cell.is_empty()))
 }
 
-/// How many cells are column names; 0 if the slug is not among them.
+/// Counts the cells that are column names. Returns 0 if no cell names the slug column.
 fn known_columns(record: &Record) -> usize {
     let known = record.cells.iter().filter_map(|cell| Column::parse(cell).ok());
     let known: Vec<Column> = known.collect();

@@ -204,8 +204,9 @@ async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
 
 /// Deletes and erases the copies, with separate calls, so that policies and the audit log apply to each copy.
 ///
-/// The caller erases the original tenant afterwards, because an approval can be used only once. If the tenant came
-/// first, a run could use up the tenant's approval and then stop to wait for a copy's approval.
+/// The caller erases the original tenant after its copies. A policy may require an approval for each erasure, and an
+/// approval can be used only once. If the tenant were erased first, a run could use up the tenant's approval and then
+/// stop to wait for a copy's approval.
 async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
     let mut waiting: Option<Failure> = None;
     for copy in copies {
@@ -234,8 +235,8 @@ async fn erase_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
             copy.slug
         ));
     }
-    // Use a dry run to get the name that confirms the erasure. The name is normally the slug. If the deleted copy has
-    // no backups, the registry no longer stores the slug, and the name is the id.
+    // The erasure must be confirmed with the copy's name, so get that name from a dry run. The name is normally the
+    // slug. If the deleted copy has no backups, the registry no longer stores the slug, and the name is the id.
     let tried = request_erasure(session, copy, None).await?;
     let receipt = Receipt::from(tried.erasure.unwrap_or_default());
     finish(session, request_erasure(session, copy, Some(receipt.name())).await?.operation).await

@@ -84,14 +84,15 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
 }
 
 impl Import {
-    /// Fetches the channel. Returns an empty one if the caller may not read it. In that case, only the agent checks the
-    /// migration history.
+    /// Fetches the channel. Returns an empty channel if the fetch fails, for example because the caller lacks the
+    /// permission. In that case, only the agent checks the migration history.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
         let channel = crate::commands::schema::get(session, &self.create.channel).await;
         channel.unwrap_or_default()
     }
 
-    /// Reads the dump's definitions and history, and warns about what will not be kept.
+    /// Reads the dump's object definitions and migration history, and warns about anything that the import will leave
+    /// out.
     async fn read(
         &mut self,
         channel: &v1::SchemaChannel,
@@ -181,7 +182,8 @@ fn history_table(channel: &v1::SchemaChannel) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-/// Loads the definitions and the history into a scratch database, if a server has capacity for it.
+/// Loads the dump's object definitions and migration history into a scratch database, if a server has capacity for
+/// such a database.
 async fn try_without_rows(
     args: &Create,
     import: v1::Import,
@@ -260,8 +262,8 @@ async fn send(
     converted.await.map_err(Stopped::Here)?;
     agent.write_u32(0).await.map_err(Stopped::Agent)?;
     agent.flush().await.map_err(Stopped::Agent)?;
-    // The agent closes the connection once it has read everything. Whether the load succeeded is reported by the
-    // operation, not on this connection.
+    // Wait for the agent to close the connection, which it does once it has read everything. The result of the load
+    // is reported in the operation, not on this connection.
     let _ = agent.read_u8().await;
     Ok(())
 }

@@ -109,7 +109,8 @@ async fn dry_run(args: &Move, session: &Session, tenant: &v1::Tenant, stopped: &
     if let Some(why) = planner.refusal(&plan) {
         return Err(Failure::new(Exit::Conflict, format!("{slug} would not move"), why));
     }
-    // The response lists the steps of an online move. If the agent found that the move must be offline, ask again.
+    // The response lists the steps of an online move. If the agent found that the move must be offline, repeat the
+    // dry run to get the steps of an offline move.
     if plan.online == Some(false) && !response.plan_operation.is_empty() {
         request.request_id = reeve_client::request_id();
         request.options.get_or_insert_default().offline = true;

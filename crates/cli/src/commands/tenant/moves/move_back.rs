@@ -43,8 +43,8 @@ struct Loss {
     to: String,
     /// Commits after this time are lost.
     data_time: String,
-    /// The lines of the comparison with the data at `data_time`: the differences, the parts that were not checked, and
-    /// a summary count.
+    /// The result of comparing the current data with the data at `data_time`. The lines list the differences, the
+    /// parts that were not checked, and a summary count.
     comparison: Vec<String>,
 }
 

@@ -20,7 +20,7 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const FAILS_THE_MOVE: [&str; 3] = ["LOAD_FAILED", "RESTORE_LOST", "TENANT_LOST"];
 const CONCURRENT_INSPECTIONS: usize = 4;
 
-/// Plans moves by asking the source's agent to inspect each tenant.
+/// Plans moves by asking the source group's agent to inspect each tenant.
 pub(crate) struct Planner<'a> {
     session: &'a Session,
     options: MoveArgs,
@@ -168,7 +168,7 @@ impl<'a> Planner<'a> {
         self.session.flags().timeout.unwrap_or(INSPECTION_TIMEOUT)
     }
 
-    /// Cancels an inspection. Errors are ignored, because an inspection that keeps running changes nothing.
+    /// Cancels an inspection. Errors are ignored, because an inspection changes nothing and so can safely keep running.
     async fn cancel(&self, operation: &str) {
         let request = v1::CancelOperationRequest {
             request_id: reeve_client::request_id(),
@@ -182,7 +182,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether a dry run was refused because of this tenant or target, and not because of the caller's role or an outage.
+/// Whether a dry run was refused for a reason specific to this tenant or target. Returns false if the cause is the
+/// caller's role or an outage.
 fn is_about_the_move(status: &Status) -> bool {
     let by_policy = reeve_proto::error::info(status).metadata.contains_key("policy");
     let failure = Failure::from(status.clone());

@@ -75,7 +75,8 @@ impl Edit {
         Ok(())
     }
 
-    /// A request for the fields marked true. The registry refuses it if the tenant has changed since it was read.
+    /// Builds a request that updates the fields marked true in `fields`. The registry refuses the request if the
+    /// tenant has changed since it was read.
     pub fn request(
         self,
         request_id: String,

@@ -27,7 +27,7 @@ pub(super) struct LimitArgs {
     /// Database size quota, such as 20GB, or none. An alert is raised at 80 %
     #[arg(long, value_parser = size, value_name = "SIZE")]
     quota: Option<u64>,
-    /// What happens once the quota is reached; a new quota starts with warn
+    /// What happens once the quota is reached; the default for a new quota is warn
     #[arg(long, value_enum, value_name = "ACTION")]
     on_quota: Option<OnQuota>,
     /// Set the quota even if the database has already reached that size

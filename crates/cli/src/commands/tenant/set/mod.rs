@@ -85,8 +85,8 @@ pub async fn run(args: Set, session: &Session) -> Result<(), Failure> {
         ("--remove-header", Kind::Header, &args.remove_header),
         ("--remove-subject", Kind::Subject, &args.remove_subject),
     ])?;
-    // The request names each field that has a flag, even if the field already has the wanted value. That way, a
-    // command that is repeated with the same --request-id sends the same request.
+    // The request includes every field for which the user passed a flag, even if the field already has the wanted
+    // value. That way, a command that is repeated with the same --request-id sends the same request.
     let fields = [
         ("display_name", args.display_name.is_some()),
         ("claims", !added.is_empty() || !removed.is_empty()),

@@ -11,8 +11,8 @@ pub fn pair(text: &str) -> Result<(String, Setting), String> {
     Ok((name, exact(value(&text))?))
 }
 
-/// Refuses an integer that a double may not hold exactly. The API sends numbers as doubles, so such an integer could
-/// be rounded.
+/// Refuses an integer whose absolute value exceeds 2^53. The API sends numbers as doubles, so such an integer could be
+/// rounded.
 pub fn exact(setting: Setting) -> Result<Setting, String> {
     const EXACT_MAX: u64 = 1 << 53;
     match setting {
@@ -56,7 +56,7 @@ pub fn lines(settings: &BTreeMap<String, serde_json::Value>) -> String {
     lines.join("\n")
 }
 
-/// Converts a setting to JSON, whose notation shows the value's type.
+/// Converts a setting to JSON for printing. JSON quotes text, so the reader can tell `900` from `"900"`.
 pub fn json(setting: &Setting) -> serde_json::Value {
     match setting {
         Setting::Bool(value) => (*value).into(),

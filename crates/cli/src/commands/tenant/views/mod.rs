@@ -40,8 +40,8 @@ pub struct Tenant {
     pub schema_applied: u32,
     /// The version that the tenant is pinned at, or 0 if its target is the newest version.
     pub schema_target: u32,
-    /// The names of the applied version and (in the next field) the target version. Versions have names only in a
-    /// channel that was uploaded with `reeve schema push`.
+    /// The name of the applied version. Versions have names only in a channel that was uploaded with `reeve schema
+    /// push`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schema_applied_name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -55,7 +55,7 @@ pub struct Tenant {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
     pub current_operation: String,
-    /// Why a restore of the registry has fenced the tenant. Omitted if the tenant is not fenced.
+    /// The reasons why the tenant was fenced when the registry was restored. Omitted if the tenant is not fenced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fenced_because: Vec<String>,
     pub create_time: String,
@@ -115,7 +115,8 @@ impl From<v1::Tenant> for Tenant {
 }
 
 impl Tenant {
-    /// The state to display. If the group sends no heartbeats, `active` alone would suggest that the database works.
+    /// The state to display. Adds "health unknown" if the group's primary sends no heartbeats, because `active` alone
+    /// would suggest that the database works.
     fn state_text(&self) -> String {
         match self.group_silent && self.state == "active" {
             true => "active, health unknown".to_owned(),

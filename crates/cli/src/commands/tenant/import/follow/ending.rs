@@ -43,7 +43,8 @@ pub(super) async fn conclude(
     }
 }
 
-/// Waits until the import is undone. Returns this command's error or the operation's error, whichever explains more.
+/// Waits until the import is undone. Returns either this command's own error or the operation's error, whichever
+/// better explains the failure.
 async fn explain(run: &Run<'_>, ended: Result<v1::Operation, Failure>, session: &Session) -> Failure {
     let verdict = |operation: &v1::Operation| {
         let unconfirmed = || Failure::error(format!("{} ended before the switch", operation.id), "");

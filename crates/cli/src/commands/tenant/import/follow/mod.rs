@@ -1,8 +1,8 @@
 //! `reeve tenant import --follow`: copies a live database (the source) while it takes writes. At the switch to the new
 //! tenant, the source is closed to all sessions.
 //!
-//! `reeve_import::follow` does the work on the source. This module gives it access to the registry and the agent, and
-//! prints its progress messages.
+//! The library module `reeve_import::follow` does the work on the source. This module connects the library to the
+//! registry and the agent, and prints the library's progress messages.
 
 mod calls;
 mod ending;
@@ -78,8 +78,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         session,
     )?;
     if import.create.trial.dry_run {
-        // Disconnect first. The dry run reads the whole database, and meanwhile these sessions would block a real
-        // import.
+        // Close these connections to the source first. Otherwise they would block a real import for as long as the
+        // dry run takes to read the whole database.
         drop(closer);
         drop(foreign);
         let (dump, order) = import.read(&channel, None, session).await?;
@@ -112,7 +112,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
 
 /// Validates the new tenant with the registry, before the source is touched.
 async fn check_order(import: &Import, session: &Session) -> Result<(), Failure> {
-    // If the cluster's version cannot be read, skip this check. The caller may lack the permission to read it.
+    // Skip the version check if the cluster version cannot be read, for example because the caller lacks the
+    // permission.
     if session.cluster_version().await.is_ok_and(|version| version < RELEASE_0_3) {
         return Err(too_old(&import.create.slug));
     }

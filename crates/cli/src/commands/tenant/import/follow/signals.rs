@@ -5,7 +5,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Exit, Failure};
 
-/// Handlers for SIGINT, SIGTERM and SIGHUP. These signals no longer end the process, even after this value is dropped.
+/// Handlers for SIGINT, SIGTERM and SIGHUP. Once the handlers are installed, these signals do not terminate the
+/// process, even after this value is dropped.
 pub(super) struct Signals(Vec<Signal>);
 
 impl Signals {

@@ -38,7 +38,7 @@ enum Verb {
         after_help = "Examples:\n  reeve op wait op_0123456789abcdef --timeout 2m\n\nExit codes: 0 done, 7 still running, 8 failed and undone, 9 stuck."
     )]
     Wait(OperationArg),
-    /// Undo what an operation has done so far
+    /// Cancel an operation, and undo the changes that it has made so far
     #[command(after_help = "Examples:\n  reeve op cancel op_0123456789abcdef --reason 'wrong region'")]
     Cancel(ChangeArgs),
     /// Retry a stuck operation from its current step

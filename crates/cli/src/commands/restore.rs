@@ -97,8 +97,8 @@ pub async fn run(mut args: Restore, session: &Session) -> Result<(), Failure> {
     let Some(verb) = args.verb.take() else {
         return restore(args, session).await;
     };
-    // Refuse flags that come before the subcommand, because the subcommand would ignore them. If it ignored
-    // --dry-run, it would really make the change.
+    // Refuse flags that come before the subcommand, because the subcommand would ignore them. For example, `reeve
+    // restore --dry-run undo` would really undo the restore.
     let has_own = [&args.tenant, &args.backup, &args.slug, &args.confirm].iter().any(|given| given.is_some());
     if has_own
         || args.time.is_some()
@@ -128,7 +128,8 @@ async fn restore(args: Restore, session: &Session) -> Result<(), Failure> {
     let (id, slug) = (summary.tenant_id, summary.slug);
     let (source, point) = match (args.time, args.backup) {
         (Some(time), _) => source_at(session, &time, &slug, &summary.window.unwrap_or_default())?,
-        // Resolve `latest` to an id now. Otherwise a backup that finishes after the user has confirmed would be restored instead of the confirmed backup.
+        // Resolve `latest` to an id before the user confirms. Otherwise a newer backup could finish in the meantime,
+        // and would be restored instead of the backup that the user confirmed.
         (None, backup) => {
             let backup = find(listed, backup.as_deref().unwrap_or(LATEST))?;
             let point = format!("{} (backup {})", to_the_second(&time(backup.data_time)), backup.id);

@@ -34,17 +34,19 @@ use crate::failure::{Exit, Failure};
 use crate::session::{GlobalArgs, NodesArgs, Session};
 
 const HEADING: &str = "This machine";
-/// The distance of each port from `--port`.
+/// The offset of each port from `--port`.
 const PEER: u16 = 1;
 const CONSOLE: u16 = 2;
 const NODE_HTTP: u16 = 3;
 const AGENT_HTTP: u16 = 13;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
-/// For this long, every error is retried. A new node refuses the admin until it has created the cluster.
+/// While waiting for a service to start, every error is retried for this long. A new node refuses the admin's requests
+/// until the node has created the cluster.
 const STARTING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
 
-// The flags of `ExternalArgs` conflict with the ids `allow` and `port`, so `port` must be PostgreSQL's port.
+// `ExternalArgs` declares conflicts with the clap ids `allow` and `port`, which it expects to be PostgreSQL settings.
+// So the field `port` is `--postgres-port`, and the field for `--port` is named `base_port`.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
     /// The name or IP address at which others reach this machine; by default its host name
@@ -86,7 +88,7 @@ pub(crate) struct MachineArgs {
 pub(crate) struct Machine {
     /// The name or IP address at which others reach this machine.
     pub host: String,
-    /// The person who gets the admin's identity.
+    /// The user account in which the admin's identity is saved.
     pub account: Account,
     /// The folder with the PostgreSQL programs that a new agent runs. `None`: the newest version that is installed.
     pub bin_dir: Option<PathBuf>,
@@ -188,8 +190,8 @@ impl Machine {
         files.chain(folders).cloned().collect()
     }
 
-    /// Checks the programs, systemd, the ports and the folder store, and returns each problem. Skips what an earlier
-    /// run has installed. Pass the result to [`refuse`].
+    /// Checks the programs, systemd, the ports and the folder store, and returns each problem. Skips the checks for a
+    /// node or an agent that an earlier run has installed. Pass the result to [`refuse`].
     pub(crate) fn check(&self, store: Option<&Path>) -> Vec<Failure> {
         let mut results =
             vec![self.node.program().map(drop), checks::resolve(&self.host).map(drop), self.account.check()];
@@ -230,7 +232,7 @@ impl Machine {
         [&self.node, &self.agent].into_iter().any(|layout| device(&layout.state_dir) == device(folder))
     }
 
-    /// Creates [`Machine::folder`], and keeps a second command out until the returned file is dropped.
+    /// Creates and locks [`Machine::folder`]. A second command cannot take the lock until the returned file is dropped.
     pub(crate) fn lock(&self) -> Result<File, Failure> {
         let folder = self.folder();
         make_open_dir(folder)?;
@@ -242,8 +244,9 @@ impl Machine {
         Ok(file)
     }
 
-    /// Installs the node, with the console, from a folder that `cluster init` or `cluster snapshot restore` wrote for
-    /// the addresses of [`Machine::advertised`]. The folder's own `registry.toml` is not read.
+    /// Installs the node from the folder `from`, and enables the console. `cluster init` or `cluster snapshot restore`
+    /// must have written that folder, using the addresses of [`Machine::advertised`]. The folder's own `registry.toml`
+    /// is not read.
     pub(crate) fn install_node(&self, cluster: &str, from: &Path, node_id: u64) -> Result<(), Failure> {
         let (cluster, id) = (cluster.to_owned(), i64::try_from(node_id).context("the node's id")?);
         let console = self.public(self.base_port + CONSOLE).to_string();
@@ -277,8 +280,8 @@ impl Machine {
         .await
     }
 
-    /// Invites, joins and starts the agent, and waits until it is ready. An agent that has joined keeps its name and
-    /// its group. Returns the agent's group.
+    /// Joins the agent to the cluster, starts it, and waits until it is ready. An agent that has already joined keeps
+    /// its name and its group. Returns the agent's group.
     pub(crate) async fn start_agent(
         &self,
         admin: &Session,

@@ -3,7 +3,7 @@
 //! ```text
 //! an admin's machine: invite ── invitation (settings, token, keys) ─► the new host: join ─► files, certificate, service
 //! ```
-//! `machine` does both sides on one machine, for `reeve setup` and `reeve recover`.
+//! The `machine` module runs both the invite and the join on one machine, for `reeve setup` and `reeve recover`.
 
 mod account;
 mod checks;

@@ -19,7 +19,7 @@ pub(super) fn enable(service: Service, verb: &str) -> Result<(), Failure> {
     })
 }
 
-/// Runs systemctl. The error is its message.
+/// Runs systemctl. If systemctl fails, returns its error message.
 pub(super) fn systemctl(arguments: &[&str]) -> Result<(), String> {
     match Command::new("systemctl").args(arguments).output() {
         Ok(output) if output.status.success() => Ok(()),
@@ -66,7 +66,8 @@ impl<'a> Detached<'a> {
         Ok(fs::write(&self.pid_file, format!("{pid}\n")).with_context(|| writing(&self.pid_file))?)
     }
 
-    /// Whether the pid file names a process with this configuration. The pid alone could be another program's by now.
+    /// Whether the process in the pid file was started with this service's configuration file. Checking only the pid
+    /// is not enough, because another program may have reused it.
     pub(super) fn is_running(&self) -> bool {
         let pid = fs::read_to_string(&self.pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
         let arguments = pid.and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok()).unwrap_or_default();

@@ -71,8 +71,8 @@ impl ServerUrl {
             ("sslmode", "disable") | ("ssl", "false") => {
                 return Err(Error::Invalid("it turns TLS off, and Reeve always uses TLS"));
             }
-            // Ignore the other modes. The agent always verifies the certificate and the host name, and no mode asks
-            // for more.
+            // Ignore the other modes. The agent always verifies the certificate and the host name, as the strictest
+            // mode (`verify-full`) does.
             ("sslmode" | "ssl", _) => {}
             _ => {
                 let why =

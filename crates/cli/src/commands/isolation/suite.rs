@@ -61,7 +61,8 @@ pub async fn run(args: Args, session: &Session) -> Result<(), Failure> {
 
 /// Overwrites an earlier report with a failing one, so that an interrupted run cannot leave a passing report behind.
 fn forget(path: &Path) -> std::io::Result<()> {
-    // A pipe or a terminal holds no earlier report, and would receive two documents.
+    // Skip a pipe or a terminal. It holds no earlier report, and would receive both the failing report and the real
+    // one.
     if path.exists() && !path.is_file() {
         return Ok(());
     }

@@ -24,7 +24,7 @@ pub(super) struct Provider {
     /// The new provider
     #[arg(value_enum)]
     kind: Kind,
-    /// The file that `reeve key recovery` wrote; it is read here and not sent
+    /// The file that `reeve key recovery` wrote; it never leaves this machine
     #[arg(long, value_name = "FILE")]
     recovery_key: PathBuf,
     /// The name of Vault's transit key, or the id, alias or ARN of the KMS key
@@ -32,8 +32,8 @@ pub(super) struct Provider {
     key_name: Option<String>,
     /// The path, on every node, of the file with the provider's secret
     ///
-    /// For `file`, this is the key file. For Vault, it holds the token, the secret id or the JWT. For AWS, it holds
-    /// the secret access key.
+    /// For the `file` provider, this is the key file. For Vault, the file holds the token, the secret id or the JWT.
+    /// For AWS, the file holds the secret access key.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<String>,
     /// The URL of Vault or KMS; for KMS, the default is the region's endpoint
@@ -46,7 +46,7 @@ pub(super) struct Provider {
     ca_file: Option<PathBuf>,
     /// Like --ca-file, but the path of a PEM file on every node
     ///
-    /// The nodes read the file for each call to the provider, so you can replace it later.
+    /// The nodes read the file for each call to the provider, so you can replace the file later.
     #[arg(long, value_name = "PATH", conflicts_with = "ca_file")]
     node_ca_file: Option<String>,
     /// How the nodes log in to the provider

@@ -19,7 +19,7 @@ use crate::files;
 use crate::output::{Page, Show};
 use crate::session::Session;
 
-/// Create the recovery key, which opens every backup without the provider
+/// Create the recovery key, which decrypts every backup without the key provider
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve key recovery --root-key root.key --out recovery.key\n  reeve key recovery --root-key recovery.key --out recovery-2.key --replace\n\nThe key is made on this machine, and only its public half is sent. Keep the file offline. It stays valid through every rotation and change of provider."
@@ -28,7 +28,7 @@ pub(super) struct Recovery {
     /// The file to write; it must not exist yet
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// A file that opens the current keys
+    /// A file that decrypts the cluster's current keys
     ///
     /// Give root.key, the recovery key, or the file that `reeve key export` wrote.
     #[arg(long, value_name = "FILE")]
@@ -45,7 +45,7 @@ pub(super) struct Recovery {
     change: Change,
 }
 
-/// Check that a file from your safe opens the cluster's current keys
+/// Check that a file from your safe decrypts the cluster's current keys
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve key check root.key\n  reeve key check recovery.key\n\nThe file is read here and not sent."
@@ -183,8 +183,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     let file = read_file(&args.file)?;
     let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
-    // Also compare the recovery key ids, because the wrong recovery file may open the keys too. Such a file may hold
-    // a copy of root.key, and that copy works only until the provider changes.
+    // Decrypting the keys is not enough, so also compare the recovery key ids. A file with the wrong recovery key may
+    // still decrypt the keys if it holds a copy of root.key. That copy stops working when the provider changes.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
         let what = "this file opens the keys, but is not the cluster's recovery key";

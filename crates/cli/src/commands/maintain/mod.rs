@@ -45,7 +45,7 @@ enum Verb {
         #[arg(long)]
         wait: bool,
     },
-    /// Stop a run. Tenants that are done stay done
+    /// Stop a run, without undoing the work that is already done
     #[command(after_help = "Examples:\n  reeve maintain cancel mt_3f2a9c41d07e")]
     Cancel(Manage),
     /// Retry a run for the tenants that failed or were cancelled

@@ -70,8 +70,8 @@ pub struct Reindex {
     statements: StatementArgs,
     /// Rebuild without CONCURRENTLY
     ///
-    /// The index of an exclusion constraint can only be rebuilt this way. Each table is blocked while its indexes are
-    /// rebuilt.
+    /// The index of an exclusion constraint can only be rebuilt this way. Access to each table is blocked while its
+    /// indexes are rebuilt.
     #[arg(long)]
     full: bool,
     /// Give the word "full" to confirm --full without a prompt

@@ -35,7 +35,7 @@ enum Verb {
         #[arg(default_value = "mask.toml")]
         file: PathBuf,
     },
-    /// List the columns that have no rule, and the rules that do not fit
+    /// List the columns that have no rule, and the rules that do not fit the schema
     #[command(
         after_help = "Examples:\n  reeve mask check cho-ray mask.toml\n\nThis command reads no rows, and exits with 10 if it finds a problem."
     )]

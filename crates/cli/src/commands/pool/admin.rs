@@ -42,7 +42,7 @@ impl Console {
         self.query("RELOAD".to_owned()).await.map(drop)
     }
 
-    /// Makes the database's new transactions wait.
+    /// Pauses a database in PgBouncer, so that new transactions on it wait.
     pub async fn pause(&mut self, database: &str) -> Result<()> {
         self.connection = Some(self.connection().await?);
         timeout(PAUSE_WAIT, self.command("PAUSE", database)).await.unwrap_or(Ok(()))
@@ -71,12 +71,12 @@ impl Console {
         rows.iter().map(read).collect()
     }
 
-    /// The databases that a reload has changed, and that still have server connections with the old settings.
+    /// The databases that still have server connections with the settings from before a reload.
     pub async fn with_old_connections(&mut self) -> Result<Vec<String>> {
         self.with_servers("close_needed", "1").await
     }
 
-    /// The databases for which PgBouncer is logging in to a server.
+    /// The databases for which a login from PgBouncer to PostgreSQL is in progress.
     pub async fn with_logins(&mut self) -> Result<Vec<String>> {
         self.with_servers("state", "new").await
     }

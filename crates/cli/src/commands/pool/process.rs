@@ -100,7 +100,8 @@ impl Installation {
 
     pub fn start(&self) -> io::Result<Process> {
         let maximum = getrlimit(Resource::Nofile).maximum;
-        // Raise the limit on open files. A failure is ignored, because PgBouncer logs the limit that it gets.
+        // Raise the limit on open files, which PgBouncer inherits. A failure is not reported here, because PgBouncer
+        // logs its actual limit.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let mut command = Command::new(&self.program);
         command.arg(self.folder.path().join(INI_FILE)).stdin(Stdio::null());

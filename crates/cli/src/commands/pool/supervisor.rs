@@ -19,16 +19,16 @@ use crate::session::Session;
 /// The interval between checks while a tenant's primary is changing.
 const BUSY_PERIOD: Duration = Duration::from_millis(200);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
-/// How long connections to a former primary may remain before they are killed. A query on a frozen host never ends,
-/// and would occupy the pool.
+/// How long connections to a former primary may remain before they are killed. If that host is frozen, its queries
+/// never end, and their connections would stay in the pool forever.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// If updating PgBouncer fails for this long, PgBouncer is restarted. Otherwise it would keep sending queries to old
 /// addresses.
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for logins in progress before pausing a tenant for a move's switch. The wait is short, because the
-/// pause must begin before the old server closes the tenant's connections.
+/// How long to wait for pending logins to finish, before a tenant is paused for a move's switch. The wait is short,
+/// because the pause must begin before the old server closes the tenant's connections.
 const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
 const LOGINS_POLL: Duration = Duration::from_millis(10);
 
@@ -79,8 +79,8 @@ impl Link {
         });
     }
 
-    /// Reports the tenants that have begun a switch, so that they are paused before the file is written. Only `publish`
-    /// ends such a pause, once the file has the tenant's new address.
+    /// Reports the tenants that have begun a switch, so that the supervisor pauses them before the file is written.
+    /// This method never ends a pause. `publish` ends it, once the file has the tenant's new address.
     pub fn hold(&self, serving: &[&v1::Resolution]) {
         self.routes.send_if_modified(|routes| {
             let mut has_changed = false;
@@ -148,7 +148,8 @@ impl<'a> Supervisor<'a> {
 
     /// Runs PgBouncer, and restarts it after a failure. Gives up and returns if a new process fails during startup.
     pub async fn run(&mut self) -> Failure {
-        // Start PgBouncer only once the tenants are known, so that its open port can serve as a readiness probe.
+        // Wait for the list of tenants before starting PgBouncer. A readiness probe then only has to check that
+        // PgBouncer's port is open.
         let _ = self.follower.routes.changed().await;
         loop {
             // A new process reads the file at startup, so mark the file as loaded. Otherwise `apply` would send a
@@ -204,8 +205,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Pauses the tenants whose password is being rotated, and waits for their logins in progress. Newer PgBouncer
-    /// versions abort such logins at a reload, and then refuse queries as if the server were down.
+    /// Pauses the tenants whose password is being rotated, and waits for their pending logins to finish. Newer
+    /// PgBouncer versions abort pending logins at a reload, and then refuse queries as if the server were down.
     async fn finish_logins(&mut self, routes: &Routes) -> Result<()> {
         let mut rotating = self.console.databases().await?;
         rotating.retain(|slug, loaded| {
@@ -225,8 +226,8 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Pauses the tenants whose switch has just begun, after letting their logins in progress finish. A pause would
-    /// abort such a login, and PgBouncer would then refuse queries as if the server were down.
+    /// Pauses each tenant whose switch has just begun, but first waits for the tenant's pending logins to finish. A
+    /// pause would abort a pending login, and PgBouncer would then refuse queries as if the server were down.
     async fn pause_switching(&mut self, routes: &Routes) -> Result<()> {
         for slug in &routes.switching {
             if self.loaded.targets.contains_key(slug) && !self.loaded.switching.contains(slug) {
@@ -249,7 +250,8 @@ impl Follower<'_> {
         for (slug, target) in &routes.targets {
             let is_loaded = databases.get(slug).is_some_and(|database| database.target == *target);
             ensure!(is_loaded, "it has not loaded the tenant {slug}");
-            // Skip a tenant that has finished a move's switch: the old server has already closed its connections.
+            // A tenant that has finished a move's switch is not added to `moved`, because the old server has already
+            // closed that tenant's connections.
             let has_switched = self.loaded.switching.contains(slug);
             let before = self.loaded.targets.get(slug).filter(|_| !has_switched);
             if before.is_some_and(|before| (&before.host, before.port) != (&target.host, target.port)) {

@@ -61,7 +61,7 @@ struct Revoke {
     /// The reason, in one line, for the audit log
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The principal's name again, to confirm; prompted for on a terminal
+    /// Repeat the principal's name to confirm without a prompt
     #[arg(long, value_name = "PRINCIPAL")]
     confirm: Option<String>,
     #[command(flatten)]

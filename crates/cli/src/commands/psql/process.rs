@@ -1,4 +1,5 @@
-//! Starts psql with the connection settings in its environment, where other users cannot read the password.
+//! Starts psql. The connection settings are passed in environment variables, so that other users cannot read the
+//! password.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -13,7 +14,7 @@ use crate::connect::servers::CONNECT_TIMEOUT_S;
 use crate::failure::Failure;
 
 /// The `PG*` variables that psql inherits. Every other `PG*` variable is removed, because it could select another
-/// server or weaken TLS. This also covers variables that future libpq versions add.
+/// server or weaken TLS. Variables that future libpq versions add are therefore removed too.
 const INHERITED: [&str; 9] = [
     "PGAPPNAME",
     "PGCLIENTENCODING",

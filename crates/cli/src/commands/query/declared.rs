@@ -5,8 +5,8 @@ use reeve_domain::digest;
 use reeve_domain::monitoring::redact::Allowlist;
 use reeve_schema::lexer::{Class, Lexer};
 
-/// The most characters of the masked statement to send. They fit in the registry's limit of 32 KiB even at four bytes
-/// each.
+/// The masked statement is cut after this many characters. It then fits in the registry's limit of 32 KiB, even if
+/// each character takes four bytes.
 const CHARS_MAX: usize = 7_000;
 
 /// The masked statement, followed by the SHA-256 of the original.

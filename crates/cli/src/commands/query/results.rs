@@ -94,8 +94,8 @@ impl Results {
     }
 }
 
-/// Prefixes an apostrophe to text that a spreadsheet would run as a formula. A spreadsheet may also start a cell after
-/// a semicolon, a tab or a line break, so those positions are protected too.
+/// Puts an apostrophe before text that a spreadsheet would run as a formula. A spreadsheet may start a new cell after
+/// a semicolon, a tab or a line break, so a formula after one of those characters also gets an apostrophe.
 fn as_text(kind: Kind, cell: &str) -> String {
     if kind != Kind::Text && cell.parse::<f64>().is_ok_and(f64::is_finite) {
         return cell.to_owned();

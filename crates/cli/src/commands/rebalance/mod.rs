@@ -21,7 +21,7 @@ use crate::output::moving::Plan as Inspection;
 use crate::session::Session;
 
 const NOT_MOVED: &str = "no tenant was moved";
-/// How often the plan may be recomputed. Each new plan excludes the tenants that turned out to be unable to move.
+/// How many times the plan may be recomputed. Each new plan excludes the tenants that turned out to be unable to move.
 const REPLANS_MAX: usize = 50;
 
 const HELP: &str = "Examples:
@@ -46,7 +46,7 @@ pub struct Rebalance {
     /// The percentage by which two groups may differ, 1 to 90 [default: 20]
     #[arg(long, value_parser = percent, value_name = "PERCENT")]
     tolerance: Option<u32>,
-    /// Ignore size differences between groups that are below this [default: 1GB]
+    /// Treat groups as even if their sizes differ by less than this [default: 1GB]
     #[arg(long, value_parser = size::with_unit, value_name = "SIZE")]
     min_size_gap: Option<u64>,
     /// The most tenants to move, 1 to 1000 [default: 100]
@@ -144,8 +144,8 @@ fn to_inspect(moves: &[&v1::RebalanceMove]) -> v1::Evacuation {
     v1::Evacuation { tenants: tenants.collect(), ..Default::default() }
 }
 
-/// Prompts on a separate thread, so that this task can listen for Ctrl-C. Ctrl-C no longer ends the process by itself,
-/// because `make_plan` has installed a handler for it.
+/// Asks the user to confirm. The prompt runs on a separate thread, so that this task can listen for Ctrl-C. Listening
+/// is necessary because `make_plan` has installed a signal handler, which keeps Ctrl-C from ending the process.
 async fn is_confirmed(prompt: String) -> Result<bool, Failure> {
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(question::ask(&prompt)));

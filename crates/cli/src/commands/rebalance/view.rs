@@ -12,7 +12,7 @@ use crate::output::{Page, Show, ago_ms, bytes, col, rough, spare, table, wrap};
 pub(super) struct Plan {
     pub moves: Vec<Move>,
     groups: Vec<Group>,
-    /// The tenants whose move would help, but that cannot move as requested.
+    /// Moving these tenants would improve the balance, but they cannot be moved with the requested options.
     staying: Vec<Staying>,
     uneven: Vec<String>,
     limited: bool,

@@ -23,18 +23,20 @@ pub(super) struct Checked {
     pub answering: BTreeSet<String>,
     /// The new group's major version of PostgreSQL, if a WAL archive requires one.
     pub postgres: Option<u32>,
-    /// Each problem prevents the recovery.
+    /// The checks that failed. Any one of them prevents the recovery.
     pub problems: Vec<Failure>,
 }
 
-/// Also makes `machine` use the version of PostgreSQL that the archives need. A dry run without root has no `machine`.
+/// Runs the checks, and sets `machine` to use the version of PostgreSQL that the WAL archives need. `machine` is
+/// `None` in a dry run without root privileges.
 pub(super) async fn run(
     source: &Source,
     machine: Option<&mut Machine>,
     earlier: Option<&Progress>,
 ) -> Result<Checked, Failure> {
     let forecast = earlier.map_or_else(|| source.forecast(), |earlier| Ok(earlier.forecast.clone()))?;
-    // After an earlier run, this machine's own node may answer at an old node's address.
+    // Probe the old nodes only on the first run. An earlier run may have started this machine's own node at an old
+    // node's address.
     let nodes = forecast.nodes.iter().chain(&forecast.peers).filter(|_| earlier.is_none());
     let nodes: Vec<String> = nodes.cloned().collect();
     let is_probed = |group: &&GroupForecast| !group.is_external;
@@ -68,7 +70,8 @@ pub(super) async fn run(
     Ok(Checked { forecast, answering, postgres, problems })
 }
 
-/// The addresses that accept a TCP connection. An address of this machine does not answer while its port is free.
+/// Returns the addresses that accept a TCP connection. An old address that belongs to this machine is returned only if
+/// some process is listening on its port.
 async fn answering(addresses: BTreeSet<String>) -> BTreeSet<String> {
     let probes = stream::iter(addresses).map(|address| async move {
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.clone())).await;

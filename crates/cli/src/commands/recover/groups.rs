@@ -17,13 +17,13 @@ use crate::session::Session;
 
 /// The result of one run. The tenants' outcomes are in [`Progress`].
 pub(super) struct Recovered {
-    /// The addresses of the groups that were left alone because they answer.
+    /// The addresses of the groups that were not recovered because their servers are still running.
     pub answering: BTreeSet<String>,
     /// The last recovery of each lost group.
     pub evacuations: Vec<Evacuation>,
 }
 
-/// `answering` has the old fleet's addresses that accepted a connection.
+/// Fences and recovers the lost groups. `answering` lists the old fleet's addresses that accepted a connection.
 pub(super) async fn recover(
     machine: &Machine,
     progress: &mut Progress,
@@ -42,7 +42,8 @@ pub(super) async fn recover(
             lost.push((group, now));
             continue;
         }
-        // A firewall may hide a live server from this machine, while the server's agent reaches the new node.
+        // A group that sends heartbeats counts as answering. A firewall may block connections from this machine to a
+        // live server, and still let that server's agent reach the new node.
         if now.members.iter().any(sends_heartbeats) {
             answering.extend(group.addresses.iter().cloned());
         }
@@ -95,7 +96,8 @@ async fn fence(group: &str, admin: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Follows the group's running recovery, or starts one for the tenants that are left. Returns the ended recovery.
+/// Waits for the group's recovery to end, and returns it. If no recovery is running, first starts one for the tenants
+/// that are not recovered yet.
 async fn recover_group(
     machine: &Machine,
     progress: &mut Progress,
@@ -115,7 +117,8 @@ async fn recover_group(
     let is_left = |tenant: &TenantForecast| {
         progress.outcomes.get(tenant.id.as_str()).is_none_or(|outcome| outcome.state == State::NotRecovered)
     };
-    // An empty list means all tenants, and allows the restore of the whole server.
+    // List the tenants only if some tenant's data is in another store. An empty list means all tenants, and lets the
+    // registry restore the whole server at once.
     let has_others = group.tenants.iter().any(is_elsewhere);
     let named = group.tenants.iter().filter(|tenant| has_others && !is_elsewhere(tenant) && is_left(tenant));
     let tenants: Vec<String> = named.map(|tenant| tenant.id.to_string()).collect();

@@ -1,4 +1,5 @@
-//! Reads the root key or the recovery key, as a person may have pasted it.
+//! Reads the root key or the recovery key from a file. Extra whitespace is accepted, because a person may have pasted
+//! the key.
 
 use std::path::Path;
 
@@ -23,7 +24,8 @@ pub(super) fn is_recovery_key(text: &str) -> bool {
     KeyFile::parse(text).is_some_and(|file| file.recovery_key().is_some())
 }
 
-/// Removes the spaces and line breaks that a key gets in a password manager or on paper.
+/// Removes extra spaces and line breaks, which a key may contain if it was copied from a password manager or from
+/// paper.
 fn normalise(pasted: &str) -> Option<Zeroizing<String>> {
     let digits: String = pasted.split_whitespace().collect();
     let mut lines = String::new();

@@ -44,9 +44,9 @@ pub struct Recover {
     /// A file with the root key or the recovery key
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// Use this backup of the registry, and not the store's newest
+    /// Restore the registry from this backup, instead of the newest one in the store
     ///
-    /// SOURCE is a file, or a folder or s3://bucket/prefix whose newest backup is used.
+    /// SOURCE is a file, a folder or s3://bucket/prefix. For a folder or a bucket, the newest backup in it is used.
     #[arg(long, value_name = "SOURCE")]
     snapshot: Option<String>,
     /// The admin who gets a new certificate; all other identities keep their roles
@@ -110,7 +110,8 @@ fn restore_registry(
 ) -> Result<Progress, Failure> {
     session.say("restoring the registry");
     let staging = progress::staging(machine);
-    // If an interrupted run's folder cannot be removed, the next line reports that the folder exists.
+    // Remove the folder that an interrupted run may have left. If that fails, creating the folder fails too and
+    // reports the error.
     let _ = fs::remove_dir_all(&staging);
     let created = DirBuilder::new().mode(0o700).create(&staging);
     created.with_context(|| format!("cannot create {}", staging.display()))?;

@@ -19,7 +19,7 @@ use crate::files;
 const FORMAT: u32 = 1;
 const FILE: &str = "recovery.json";
 
-/// A recovery whose registry is restored.
+/// The progress of a recovery. It is first saved once the registry has been restored.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Progress {
     format: u32,
@@ -32,9 +32,11 @@ pub(super) struct Progress {
     pub forecast: Forecast,
     /// The new group's major version of PostgreSQL. `None`: the newest that is installed.
     pub postgres: Option<u32>,
-    /// The groups that this recovery found lost. The new server may now answer at such a group's address.
+    /// The groups that this recovery has identified as lost. A later run cannot identify them by probing again,
+    /// because the new server may be listening at a lost group's address.
     pub lost: BTreeSet<Name>,
-    /// Each tenant's last outcome, by id. The registry lists only the tenants of a group's last attempt.
+    /// Each tenant's last outcome, by id. The outcomes are saved here because the registry lists only the tenants of
+    /// the last attempt to recover a group.
     pub outcomes: BTreeMap<String, Outcome>,
 }
 
@@ -58,7 +60,8 @@ impl Progress {
         }
     }
 
-    /// The recovery that an earlier run began on this machine. Returns `None` if that recovery's node was removed.
+    /// Loads the progress that an earlier run saved on this machine. Returns `None` if there was no such run, or if
+    /// the node that it restored has since been removed.
     pub(super) fn load(machine: &Machine, store: &str) -> Result<Option<Progress>, Failure> {
         let path = machine.folder().join(FILE);
         let bytes = match fs::read(&path) {

@@ -27,7 +27,7 @@ pub(super) struct Report {
     cluster: String,
     /// When the registry's backup was made. The registry has lost all later changes.
     registry_backup_time: String,
-    /// The address that services must use. Empty in a dry run without root.
+    /// The registry's new address, which services must use. Empty in a dry run without root privileges.
     address: String,
     console: String,
     /// The new group. Empty if no group is recovered.
@@ -48,11 +48,11 @@ struct Row {
     from_group: String,
     #[serde(flatten)]
     outcome: Outcome,
-    /// The next command for a tenant that is not recovered.
+    /// The command that the operator should run next, if the tenant was not recovered.
     next: String,
 }
 
-/// What has become of one tenant.
+/// The result of the recovery for one tenant.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Outcome {
     pub state: State,
@@ -69,7 +69,7 @@ pub(super) struct Outcome {
 #[serde(rename_all = "snake_case")]
 pub(super) enum State {
     Recovered,
-    /// A dry run expects that the tenant is recovered.
+    /// A dry run predicts that the tenant will be recovered.
     Expected,
     /// The tenant was deleted after the registry's backup.
     Deleted,
@@ -105,12 +105,12 @@ impl Outcome {
     }
 }
 
-/// What a report is made from.
+/// The inputs of a report.
 struct Facts<'a> {
     forecast: &'a Forecast,
     answering: &'a BTreeSet<String>,
     postgres: Option<u32>,
-    /// `None` in the dry run of a recovery that has not begun.
+    /// `None` in a dry run, unless an earlier run has begun the recovery.
     progress: Option<&'a Progress>,
     is_dry_run: bool,
 }
@@ -257,7 +257,7 @@ impl Facts<'_> {
         notes.extend(forecast.notes.iter().cloned());
         for group in &forecast.groups {
             match self.obstacle(group) {
-                // A group with tenants is explained in its tenants' rows.
+                // Only a group without tenants needs a note. For other groups, the tenants' rows show the obstacle.
                 Some(obstacle) if group.tenants.is_empty() => notes.push(left_alone(group, &obstacle)),
                 None if group.has_settings => notes.push(Note::new(
                     format!("{} does not get the PostgreSQL settings of {}", forecast.new_group, group.name),
@@ -301,7 +301,7 @@ impl Facts<'_> {
     }
 }
 
-/// Why a group is not recovered, and how to go on.
+/// Explains why a group is not recovered, and what the operator should do next.
 fn left_alone(group: &GroupForecast, obstacle: &Obstacle) -> Note {
     let GroupForecast { name, region, primary, .. } = group;
     let recover = format!("reeve group fence {name}; reeve group recover {name} --to GROUP");

@@ -1,5 +1,5 @@
-//! The store and the key that a recovery starts from. `reeve-registry snapshot from-store` reads the store, because the
-//! CLI does not link the code that reads a registry's backup.
+//! The backup store and the key that a recovery starts from. The CLI does not include the code that reads a registry's
+//! backup, so it runs `reeve-registry snapshot from-store` to read the store.
 
 use std::io::Write;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) struct Source {
     s3_keys: Option<(String, String)>,
 }
 
-/// What `reeve-registry` prints. The ids are set only after a restore.
+/// The output of `reeve-registry snapshot from-store`. The ids are set only after a restore.
 #[derive(Deserialize)]
 pub(super) struct Restored {
     pub forecast: Forecast,

@@ -15,7 +15,8 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The shortest interval between progress lines within a wave.
 const PRINT_EVERY: Duration = Duration::from_secs(2);
 
-/// Waits until the rollout has ended or is paused, and its running migrations have finished. Returns the rollout.
+/// Waits until the rollout has ended or is paused, and then until its running migrations have finished. Returns the
+/// rollout.
 pub(super) async fn until_stopped(session: &Session, rollout: v1::Rollout) -> Result<v1::Rollout, Failure> {
     let id = rollout.id.clone();
     let left = |exit, why: &str| {

@@ -117,12 +117,13 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
         Verb::Rollback { mut target, yes, wait } => {
             let asks = !yes && !target.trial.dry_run && question::can_ask();
             match confirm_rollback(session, &target, asks).await {
-                // Use the id: by the time the user answers, a channel's name could refer to a later rollout.
+                // Roll back exactly the rollout that the user confirmed. A channel's name selects the latest rollout,
+                // and a newer one may have started while the prompt was open.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // The user was not asked, so the dry run in `confirm_rollback` was only for information. Ignore its
-                // error. The real request below reports the same error, or succeeds if it repeats the request id of a
-                // successful rollback.
+                // Without a prompt, the dry run in `confirm_rollback` is only for information, so its error is
+                // ignored. The real request below normally reports the same error. The exception is a retry with the
+                // request id of a successful rollback, which succeeds.
                 _ => {}
             }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 pub(super) struct HistoryArgs {
     /// Accept changes to files that tenants have already applied
     ///
-    /// Only tenants that have not yet applied such a file run its new text.
+    /// A tenant that has already applied the file does not run it again. The other tenants run the changed file.
     #[arg(long)]
     repair: bool,
     /// Use the folder's first file as a baseline
@@ -20,7 +20,7 @@ pub(super) struct HistoryArgs {
     /// The baseline replaces the channel's oldest versions, whose files were removed from the folder.
     #[arg(long)]
     squash: bool,
-    /// Accept a new version that sorts before an already pushed version
+    /// Accept a new version that sorts before a version that was already pushed
     ///
     /// The new version is applied after the versions that were already pushed.
     #[arg(long)]
@@ -47,7 +47,7 @@ pub(super) struct Report {
 }
 
 impl HistoryArgs {
-    /// The changes that pushing `folder` makes to the history. `channel` is empty before its first push.
+    /// Computes how a push of `folder` changes the history. `channel` is empty if nothing has been pushed to it yet.
     pub(super) fn changes<'a>(
         &self,
         folder: &'a Folder,
@@ -89,7 +89,7 @@ impl HistoryArgs {
         Ok(Changes { repair, squash, out_of_order })
     }
 
-    /// Warnings about files that the push skips or removes, which the user may not expect.
+    /// Returns warnings about files that the push skips or removes, because the user may not expect that.
     pub(super) fn warnings(&self, folder: &Folder, channel: &v1::SchemaChannel) -> Vec<String> {
         let mut warnings = Vec::new();
         let names = channel.repeatables.iter().map(|old| old.name.as_str());

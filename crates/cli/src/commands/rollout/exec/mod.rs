@@ -106,7 +106,7 @@ pub async fn run(args: Exec, session: &Session) -> Result<(), Failure> {
             failure = runner.serve_rollout(&id) => Err(failure),
         }
     };
-    // Dropping the future kills the running commands.
+    // A stop request drops the `work` future, which kills the running commands.
     let result = tokio::select! {
         result = work => result,
         failure = stop_requested(session) => Err(failure),
@@ -127,7 +127,8 @@ async fn submit(session: &Session, request: v1::ExecRolloutRequest) -> Result<v1
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
-/// Runs the command on the template and uploads its dump, unless the channel has the version already.
+/// Runs the user's command on the template database, and uploads a dump of that database. Does nothing if the channel
+/// already has the version.
 async fn build_template(
     session: &Session,
     runner: &Runner<'_>,
@@ -182,7 +183,8 @@ async fn stop_requested(session: &Session) -> Failure {
     Failure::new(exit, "the migration was stopped", why).fix("run this again to resume")
 }
 
-/// Pauses the rollout now. Otherwise it would pause by itself only after a minute.
+/// Pauses the rollout immediately. Otherwise the rollout would pause only after an agent had waited a minute for this
+/// command to connect.
 async fn pause(session: &Session, id: &str, failure: Failure) -> Failure {
     let request = v1::ManageRolloutRequest {
         request_id: reeve_client::request_id(),

@@ -19,8 +19,9 @@ use crate::session::Session;
 use crate::{transfer, wait};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long to wait after an attempt before connecting again. The operation keeps listing the finished attempt's port
-/// until the agent's next heartbeat. After this wait, a listed port belongs to a new attempt.
+/// How long to wait after an attempt before connecting again. The operation's progress shows the port on which the
+/// agent listens, and still shows the finished attempt's port until the agent's next heartbeat. After this wait, any
+/// port that is shown belongs to a new attempt.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Runner<'a> {
@@ -129,7 +130,8 @@ impl<'a> Runner<'a> {
             return Ok(None);
         };
         let message = Zeroizing::new(message);
-        // If the agent has a fixed port, this connection may have reached another tenant's migration.
+        // Check that the login is for this tenant. If the agent uses one fixed port for all migrations, this
+        // connection may have reached another tenant's migration.
         let Some(login) = Login::parse(&message).filter(|login| login.database == tenant) else {
             return Ok(None);
         };

@@ -44,9 +44,9 @@ pub struct Checkpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expiry {
-    /// A checkpoint number. Records may be removed if this checkpoint or an earlier one covers them.
+    /// Records may be removed if the checkpoint with this number, or an earlier checkpoint, covers them.
     pub through: u64,
-    /// For each shard under a legal hold, a lower number that applies instead of `through`.
+    /// For each shard under a legal hold, a lower checkpoint number that applies instead of `through`.
     pub held: BTreeMap<String, u64>,
 }
 
@@ -58,7 +58,7 @@ pub struct ShardHead {
     pub chain: Hex,
 }
 
-/// A member's last segment.
+/// The last segment (batch of audit records) from one member, that is, one PostgreSQL server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberHead {
@@ -132,7 +132,8 @@ impl Signed {
 impl Expiry {
     /// Returns the number of the checkpoint up to which this shard's records may have been removed.
     ///
-    /// Pass `""` for a PostgreSQL server's records that belong to no tenant. They expire with the fleet's records.
+    /// Pass `""` for a PostgreSQL server's records that belong to no tenant. Those records expire with the shard
+    /// `fleet`.
     pub fn of(&self, shard: &str) -> u64 {
         let shard = if shard.is_empty() { FLEET } else { shard };
         self.held.get(shard).copied().unwrap_or(self.through)

@@ -9,8 +9,8 @@ use crate::checkpoint::{Checkpoint, FLEET};
 use crate::objects;
 use crate::write::read_own;
 
-/// Whether a shard is under a legal hold now. Called before each deletion, since a hold may be newer than the
-/// checkpoint.
+/// Returns whether a shard is currently under a legal hold. It is called before each deletion, because a hold may have
+/// been placed after the checkpoint was signed.
 pub type IsHeld<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// Removes expired records from all `stores`, and returns how many objects it removed. If one store fails, the others
@@ -49,8 +49,10 @@ pub async fn run(stores: &[Store], newest: &Checkpoint, is_held: IsHeld<'_>) -> 
 struct Sweep<'a> {
     newest: &'a Checkpoint,
     is_held: IsHeld<'a>,
-    /// Maps a checkpoint number and a member to the member's last entry that the checkpoint covers. An entry is a
-    /// stored object that describes one segment and lists the segment's parts.
+    /// For each checkpoint number and member, the number of the last entry that the checkpoint covers.
+    ///
+    /// A member (a PostgreSQL server) sends its audit records in batches called segments. A segment is split by tenant
+    /// into parts. An entry is the stored object that describes one segment and lists its parts.
     last_entries: BTreeMap<(u64, String), u64>,
     removed: u64,
 }
@@ -82,7 +84,7 @@ impl Sweep<'_> {
             if !self.covers(self.newest.expiry.through, member.as_str(), entry) {
                 continue;
             }
-            // Keep an entry that cannot be parsed. It was altered, and is evidence.
+            // Keep an entry that cannot be parsed, because it is evidence that the store was altered.
             let bytes = objects::read(store, &name).await?.unwrap_or_default();
             let Ok(segment) = objects::parse_segment(&bytes) else {
                 continue;
@@ -98,9 +100,9 @@ impl Sweep<'_> {
                     }
                 }
             }
-            // Keep all entries while any tenant is under a legal hold. The chain of entries is needed to link that
-            // tenant's parts to a signed head. It is enough to check the shard `FLEET`, because a hold on any tenant
-            // also applies to that shard.
+            // Keep all entries while any tenant is under a legal hold. Verification needs the unbroken chain of
+            // entries to link that tenant's parts to a signed checkpoint. It is enough to check the shard `FLEET`,
+            // because a hold on any tenant also applies to that shard.
             if !is_needed && self.has_expired(FLEET, member.as_str(), entry) {
                 self.delete(store, &name).await?;
             }

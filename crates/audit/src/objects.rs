@@ -4,7 +4,8 @@
 //! audit/checkpoints/NUMBER.v1
 //! audit/registry/NUMBER/SHARD.FIRST.HASH.jsonl     records that were written for this checkpoint
 //! ```
-//! `HASH` is the last record's chain hash, so a retry with more records writes to a different name.
+//! `HASH` comes from the chain hash of the object's last record. If a write is retried with more records, the new
+//! object therefore gets a different name.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ pub const CHECKPOINTS: &str = "audit/checkpoints";
 pub const RECORDS: &str = "audit/registry";
 /// The number of concurrent requests to a store.
 pub(crate) const PARALLEL: usize = 16;
-/// Reeve never writes an object this large. `read` returns a larger object as empty, so that it cannot exhaust memory.
+/// Reeve never writes an object this large. To avoid running out of memory, `read` treats a larger object as empty.
 /// Verification then reports the object as altered.
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
 /// The largest number that fits in the 12 digits of an object's name. A name with more digits would sort out of order.
@@ -69,10 +70,10 @@ pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
     audit_segment::check(&segment, None).map_err(|error| error.to_string())
 }
 
-/// Whether the registry could have stored this part under this name.
+/// Whether the registry could have stored this part of a segment under this name.
 ///
-/// The registry leaves the tenant out of the name if the member was not allowed to report on that tenant. A name
-/// without a tenant is therefore accepted for any tenant's part.
+/// The registry leaves the tenant out of the name if the server that sent the part was not allowed to report on that
+/// tenant. A name without a tenant is therefore accepted for any tenant's part.
 pub(crate) fn is_name_of(name: &PartName, part: &AuditPartSummary) -> bool {
     let last = stamp(part.last_time).min(TIME_MAX);
     (name.first, name.last) == (stamp(part.first_time).min(last), last)

@@ -1,8 +1,8 @@
 //! Copies the registry's new records to the store, and then writes the checkpoint that covers them.
 //!
-//! The writer finds the previous checkpoint in the store, because State can be out of date. Another leader may have
-//! written a checkpoint and failed to record it in State. The State of a restored registry also lacks the checkpoints
-//! that were written after the backup.
+//! The writer looks for the previous checkpoint in the store, because the registry's `State` can be out of date.
+//! Another leader may have written a checkpoint and failed to record it in `State`. Also, after a registry is restored
+//! from a backup, its `State` lacks the checkpoints that were written after the backup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::objects::{self, PARALLEL};
 
 /// The maximum number of records in one object.
 const RECORDS_MAX: u64 = 1_000;
-/// A new checkpoint expires the records of at most this many old checkpoints. This limits the work after the retention
-/// period has been shortened.
+/// A new checkpoint marks the records of at most this many old checkpoints as expired. The limit matters when the
+/// retention period is shortened, because many checkpoints then become too old at once.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
 /// Reads a shard's records. The arguments are the shard, the first sequence number and the maximum count. The function
@@ -40,8 +40,8 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Reads the store's newest checkpoints. The caller must read State after this call, so that State is at least as
-    /// recent as those checkpoints.
+    /// Reads the store's newest checkpoints. The caller must read `State` after this call, so that `State` is at least
+    /// as recent as those checkpoints.
     pub async fn open(store: &'a Store, signer: &'a Signer) -> Result<Writer<'a>, StoreError> {
         let names = objects::list(store, objects::CHECKPOINTS).await?;
         let numbers: BTreeSet<u64> =
@@ -171,7 +171,8 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Copies the records after `stored`. If a registry restore has forked the shard, copies the whole shard.
+    /// Copies the shard's records that come after `stored`, up to `head`. After a registry restore, the records may no
+    /// longer continue from `stored`. In that case, copies all of the shard's records.
     async fn copy(&self, shard: Arc<str>, stored: Head, head: Head) -> Result<(), StoreError> {
         let mut at = if stored.sequence < head.sequence { stored } else { Head::default() };
         while at.sequence < head.sequence {

@@ -139,7 +139,7 @@ impl From<reeve_client::Error> for Failure {
             (Error::Denied(_), _) => Exit::Auth,
             (Error::Refused(rpc_error), _) => exit_of_code(rpc_error.status().code()),
             (Error::Invalid { .. }, _) => Exit::Usage,
-            // Errors that only services get, and variants that are newer than this program.
+            // This arm covers errors that only services get, and variants that are newer than this program.
             _ => Exit::Error,
         };
         let why = match &error {
@@ -204,8 +204,8 @@ fn happened(message: &str, reason: Option<ErrorReason>) -> &str {
     what.unwrap_or(message)
 }
 
-/// Whether the status has the code `Unknown` and came from the registry. A transport error can have that code too. It
-/// is recognised by having a source error or an empty message.
+/// Whether the status has the code `Unknown` and came from the registry. A transport error can have the same code, but
+/// a transport error has a source error or an empty message.
 fn is_spoken_by_registry(status: &Status) -> bool {
     status.code() == Code::Unknown
         && std::error::Error::source(status).is_none()

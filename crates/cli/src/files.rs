@@ -10,7 +10,7 @@ use reeve_storage::files::AtomicWrite;
 
 use crate::failure::Failure;
 
-/// The most bytes that are read from a file, to get its text or to check what kind of file it is.
+/// The maximum number of bytes that `read_text` and `ensure_replaceable` read from a file.
 const RECOGNISED_BYTES_MAX: u64 = 64 << 20;
 
 /// Reads a non-empty text file, and strips any BOM and surrounding whitespace. Also accepts UTF-16, because
@@ -57,7 +57,7 @@ pub fn replacement_path(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Writes a file that only its owner may read. If it replaces an existing file, the owner stays the same.
+/// Writes a file that only its owner may read. If the file already exists, its owner stays the same.
 pub fn write_secret(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let path = &replacement_path(path)?;
     let before = fs::symlink_metadata(path).ok().filter(|before| before.is_file());

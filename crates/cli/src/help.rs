@@ -1,4 +1,4 @@
-//! The first help page: all commands, grouped by task.
+//! The top-level help page, which lists all commands grouped by task.
 
 use std::fmt::Write;
 

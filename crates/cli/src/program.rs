@@ -6,12 +6,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long the program waits for blocking tasks after the command has finished. Without this limit, the DNS lookup of
-/// a node that is gone could keep the program running for longer than `--timeout`.
+/// How long the program waits for blocking tasks after the command has finished. DNS lookups are blocking tasks.
+/// Without this limit, a slow lookup for a node that no longer exists could keep the program running past `--timeout`.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub fn main() -> std::io::Result<ExitCode> {
-    // This fails only if a provider is already installed.
+    // This fails only if a crypto provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     start_logs();
     let runtime = tokio::runtime::Runtime::new()?;

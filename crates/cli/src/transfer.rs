@@ -36,7 +36,8 @@ pub(crate) enum Stopped {
     Here(Failure),
 }
 
-/// Connects to the agent, and lets `transfer` send or receive. On a failure or Ctrl-C, cancels the operation.
+/// Connects to the agent, and calls `transfer` to send or receive the dump. On a failure or Ctrl-C, cancels the
+/// operation.
 pub(crate) async fn run(
     session: &Session,
     operation: &str,
@@ -63,7 +64,8 @@ pub(crate) async fn run(
         }
     };
     cancel(session, operation, "its client stopped the transfer").await?;
-    // Wait until the operation is undone. Until then an import keeps its slug, so an immediate retry would fail.
+    // Wait until the operation is undone. Until then, the slug of the tenant being imported is still taken, so an
+    // immediate retry would fail.
     let _ = tokio::time::timeout(UNDO_TIMEOUT, wait::quietly(session, operation)).await;
     Err(failure)
 }
@@ -75,8 +77,8 @@ pub(crate) async fn cancel(session: &Session, operation: &str, reason: &str) -> 
         reason: reason.to_owned(),
         validate_only: false,
     };
-    // Ignore errors. Either the operation has already ended, or the registry is unreachable. In the second case, the
-    // agent ends the transfer when its own timeout expires.
+    // Ignore an error, which means that the operation has already ended or that the registry is unreachable. If the
+    // registry is unreachable, the agent ends the transfer when the agent's own timeout expires.
     let _ = session.api()?.operations().cancel_operation(session.ask(request)).await;
     Ok(())
 }

@@ -31,7 +31,7 @@ enum Effect {
     DestroysLocally,
     /// Changes only files on this machine.
     WritesFiles,
-    /// Fetches passwords. The registry records that the caller holds them.
+    /// Fetches passwords. The registry records that the caller holds those passwords.
     FetchesPasswords,
     /// Starts or ends the caller's own access.
     ChangesOwnAccess,
@@ -312,9 +312,10 @@ impl Verb {
         Verb { aliases, ..self }
     }
 
-    /// Allows `--columns`. A verb that supports `-o name` accepts `--columns` without this call. Use this only for
-    /// verbs that change nothing. An unknown column is detected after the verb has run, so the command would fail
-    /// after making its change.
+    /// Allows `--columns`. A verb that supports `-o name` accepts `--columns` without this call.
+    ///
+    /// Call this only for verbs that change nothing. An unknown column is detected only after the verb has run, so a
+    /// verb that changes something would make its change and then fail.
     const fn columns(self) -> Verb {
         Verb { has_columns: true, ..self }
     }

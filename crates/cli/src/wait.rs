@@ -23,12 +23,12 @@ use crate::output::{Show, plain, step_label, took};
 use crate::session::{Colour, Session};
 
 const FAILED: &str = "✗";
-/// The width of the mark before each line, including the spaces around it.
+/// The width of the status symbol, such as `✓`, that starts each line. Includes the spaces around the symbol.
 const MARK: usize = 3;
 /// The column at which a step's status text begins.
 const LAST_COLUMN: usize = 36;
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// A watch that sends nothing for this long is reopened, possibly on another node.
+/// A `WatchOperation` stream that sends nothing for this long is reopened, possibly on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Whether a command waits for the operation that it starts.
@@ -150,7 +150,8 @@ async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v
     }
 }
 
-/// Follows one watch. Returns `None` if the watch closed or timed out before the operation ended.
+/// Opens one `WatchOperation` stream and follows it. Returns `None` if the stream closed or timed out before the
+/// operation ended.
 async fn stream(
     api: &Api,
     session: &Session,
@@ -343,8 +344,8 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
-    // `change_schema` uses one attempt for each version that it applies. So a later attempt without an error is not a
-    // retry, and its number is not shown.
+    // The step `change_schema` uses one attempt for each schema version that it applies. A later attempt without an
+    // error is therefore not a retry, and its number is not shown.
     let repeats = step.name == "change_schema" && step.error.is_empty();
     if step.attempt > 1 && !repeats {
         description.push_str(&format!(", attempt {}", step.attempt));

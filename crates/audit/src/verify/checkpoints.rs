@@ -1,4 +1,5 @@
-//! Verifies the chain of checkpoints, and collects the heads that they sign.
+//! Verifies the chain of checkpoints, and collects the heads that they sign. A head identifies the last record of a
+//! shard, or the last segment of a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ pub(super) struct History {
     /// The checkpoints whose cluster id differs from that of the previous checkpoint, because the registry was
     /// restored.
     pub restores: BTreeSet<u64>,
-    /// Each checkpoint's time, made non-decreasing so that a backdated checkpoint cannot justify an early expiry.
+    /// Each checkpoint's time. A time that is earlier than the previous checkpoint's time is raised to match it, so
+    /// that a backdated checkpoint cannot make records look old enough to expire.
     times: BTreeMap<u64, u64>,
 }
 

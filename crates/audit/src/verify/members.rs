@@ -1,8 +1,9 @@
 //! Verifies that each member's segments form the chain that the checkpoints sign, and that every part of a segment is
-//! present and unchanged.
+//! present and unchanged. A segment is a batch of audit records from one member (a PostgreSQL server). A part holds
+//! one tenant's records in a segment.
 //!
-//! The certificates in the segments are not checked against a trusted root. That is unnecessary, because a checkpoint
-//! signs the head of each chain, and the head's hash covers all earlier segments.
+//! The certificates in the segments do not need to be checked against a trusted root. A checkpoint signs the hash of
+//! each chain's last segment (the head), and that hash covers all earlier segments.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -75,13 +76,13 @@ pub(super) async fn verify(
     Ok(())
 }
 
-/// One member's signed heads. Each stored segment has an entry, an object that lists its parts. Segments are identified
-/// by the numbers of their entries.
+/// The signed heads of one member's chain. For each segment, the store has a numbered object, called an entry, that
+/// lists the segment's parts. This struct identifies a segment by its entry number.
 struct Chain<'a> {
     member: &'a str,
     /// The signed heads by entry number, each with the number of its checkpoint.
     heads: BTreeMap<u64, Vec<(u64, &'a MemberHead)>>,
-    /// Maps an entry number to the first checkpoint that covers all entries up to it.
+    /// Maps an entry number to the first checkpoint that covers that entry and all earlier entries.
     covered: BTreeMap<u64, u64>,
     /// The number of the last entry that may have expired.
     expired: u64,
@@ -208,8 +209,8 @@ impl<'a> Chain<'a> {
         Ok(Some(segment))
     }
 
-    /// Checks that a segment follows the previous segment's head, `before`. `before` is `None` if this is the first
-    /// entry, or if the previous entry is unreadable.
+    /// Checks that `segment` follows the previous segment, which `before` identifies. The argument `before` is `None`
+    /// if this is the first entry, or if the previous entry is unreadable.
     fn check_link(&self, entry: u64, segment: &Checked, before: Option<&Head>, report: &mut Report) {
         let (member, starts) = (self.member, segment.header.sequence == 1);
         match before {

@@ -21,7 +21,8 @@ pub struct Trust {
     pub keys: Vec<Hex>,
     /// The auditor's own copy of an earlier checkpoint.
     pub checkpoint: Option<Signed>,
-    /// The numbers of the checkpoints at which the auditor accepts a fork or a gap, because its cause is known.
+    /// The numbers of the checkpoints that have a fork or a gap with a known cause. The auditor accepts those forks
+    /// and gaps.
     pub accepted: BTreeSet<u64>,
     /// Records younger than this must not have expired.
     pub retention_days: u32,

@@ -12,7 +12,7 @@ use super::{Kind, Object, Report, list};
 use crate::line::Line;
 use crate::objects::{self, PARALLEL};
 
-/// A record's link to its predecessor. It is looked up by the record's chain hash.
+/// A record's link to the previous record. Links are kept in a map whose key is the record's own chain hash.
 struct Link {
     before: Head,
     is_signed: bool,
@@ -79,8 +79,8 @@ fn head_before(record: &Record) -> Head {
     Head { sequence: record.sequence.saturating_sub(1), chain: record.previous }
 }
 
-/// Follows the links back from each signed head of a shard, as far as an earlier signed head. The walk should end at
-/// the head that was signed immediately before. If it ends at another head, the shard has forked.
+/// Walks backwards through the records from each signed head of a shard, until it reaches an earlier signed head. The
+/// walk should end at the previous signed head. If it ends at an older head, the shard has forked.
 fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, report: &mut Report) {
     let (mut signed, mut last) = (HashSet::from([Hash::default()]), Head::default());
     for &(number, head) in history.shards.get(shard).into_iter().flatten() {
@@ -112,7 +112,8 @@ fn follow(shard: &str, history: &History, links: &mut HashMap<Hash, Link>, repor
     }
 }
 
-/// Returns the first signed head that the walk reaches. If a record is missing, the error is its sequence number.
+/// Walks backwards from `at`, and returns the first signed head that it reaches. If a record is missing, returns that
+/// record's sequence number as the error.
 fn walk_back(mut at: Head, signed: &HashSet<Hash>, links: &mut HashMap<Hash, Link>) -> Result<Head, u64> {
     while !signed.contains(&at.chain) {
         let link = links.get_mut(&at.chain);

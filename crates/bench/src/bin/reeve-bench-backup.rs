@@ -203,7 +203,7 @@ async fn finish(fleet: &Fleet, operation: Option<Operation>) -> Result<()> {
     Ok(())
 }
 
-/// Compresses through a pipe, because `pg_dump` supports zstd only since PostgreSQL 16.
+/// Pipes the output of `pg_dump` into `zstd`, because `pg_dump` has no built-in zstd before PostgreSQL 16.
 async fn dump_with_zstd(postgres: &Postgres, database: &str, file: &str) -> Result<()> {
     let script = r#"pg_dump -Fc -Z0 -U ctl_agent -h "$1" -p "$2" "$3" | zstd -qf -o "$4" && sync "$4""#;
     let mut command = Command::new("bash");

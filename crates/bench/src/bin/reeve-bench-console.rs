@@ -1,4 +1,5 @@
-//! `make bench-console`: times the console's list of tenants on two nodes, one with 100 tenants and one with many.
+//! `make bench-console`: times the console's tenant list on two separate registry nodes. One node has 100 tenants, and
+//! the other has many more.
 //!
 //! Requests alternate between the two nodes, so that both are measured under the same machine load. Each request opens
 //! its own connection.

@@ -154,8 +154,8 @@ async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Times a rollout in which every tenant is up to date. Also checks that the rollout starts no operation. Without an
-/// operation, no agent connects to a database for the rollout.
+/// Times a rollout in which every tenant is up to date. Also checks that the rollout starts no operation. That check
+/// shows that the rollout makes no database connection, because agents connect for a rollout only during an operation.
 async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;

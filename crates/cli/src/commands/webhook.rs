@@ -90,10 +90,12 @@ struct Set {
     /// Make a new signing secret, and print it once
     #[arg(long)]
     rotate_secret: bool,
-    /// How long requests are also signed with the old secret, up to 30d [default: 24h]
+    /// How long to keep signing with the old secret too, up to 30d [default: 24h]
     #[arg(long, value_name = "DURATION", requires = "rotate_secret", value_parser = overlap)]
     overlap: Option<Duration>,
-    /// Become the webhook's creator, so that it gets the events that you may see
+    /// Make yourself the webhook's creator.
+    ///
+    /// The webhook then receives the events that you are allowed to see.
     #[arg(long)]
     take_over: bool,
 }

@@ -39,8 +39,8 @@ pub(crate) async fn fetch(session: &Session, target: &Target) -> Result<Login, F
         super::sql_identity::replace_if_expired(session, &sql.meant()?).await?;
     }
     let login = fetch_as(session, sql.as_ref(), target).await?;
-    // Certificates are normally renewed after a command, but psql will replace this process. So renew both identities
-    // now, except for one that has already expired.
+    // Certificates are normally renewed after a command ends, but psql will replace this process before then. So
+    // renew the certificates of both sessions here. Skip a certificate that has already expired.
     for used in sql.iter().chain([session]).filter(|used| used.api().is_ok()) {
         used.renew().await.unwrap_or_else(|warning| session.say(&warning));
     }
@@ -111,7 +111,7 @@ async fn read(session: &Session, target: &Target) -> Result<Login, Failure> {
     })
 }
 
-/// The target's id or slug, for calls that accept only those. A domain is resolved to the tenant's id.
+/// Returns the tenant's id or slug, for calls that do not accept a domain. A domain is resolved to the tenant's id.
 pub(crate) async fn id_or_slug(session: &Session, target: &Target) -> Result<String, Failure> {
     match TenantId::parse(&target.tenant).is_ok() || reeve_domain::values::Slug::parse(&target.tenant).is_ok()
     {
@@ -154,9 +154,10 @@ fn not_found(target: &Target) -> Failure {
         .fix("`reeve tenant ls` lists the tenants that you may see")
 }
 
-/// Reads the password, and at once reports to the registry that this process no longer uses it. A rotation waits for
-/// every client that holds the old password. By the next rotation this process will have exited or been replaced by
-/// psql, so it could not send the report then.
+/// Reads the password, and immediately reports to the registry that this process no longer uses the password.
+///
+/// A password rotation waits for such a report from every client that has read the old password. This process cannot
+/// report later, because by the next rotation it will have exited or been replaced by psql.
 async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCredentialResponse, Failure> {
     let mut resolver = session.api()?.resolver();
     let instance = format!("cli-{}", uuid::Uuid::new_v4().simple());

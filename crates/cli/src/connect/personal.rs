@@ -29,10 +29,10 @@ pub(crate) struct PersonalArgs {
     /// Use a login of your own that has the same rights as the application
     #[arg(long)]
     read_write: bool,
-    /// Why you need that login, for the audit log
+    /// Why you need a login of your own, for the audit log
     #[arg(long, requires = "access", value_name = "TEXT")]
     reason: Option<String>,
-    /// How long that login and its sessions last [default: 1h]
+    /// How long your login and its sessions last [default: 1h]
     #[arg(long = "for", requires = "access", value_parser = crate::session::duration, value_name = "DURATION")]
     duration: Option<Duration>,
 }

@@ -6,11 +6,11 @@ use reeve_client::v1;
 /// minutes for an unreachable host.
 pub const CONNECT_TIMEOUT_S: &str = "3";
 
-/// The primary, then the standbys that keep up with it, then every other member of its group.
+/// Returns the primary, then the standbys that are caught up, then the other members of the group.
 ///
 /// The order matters because libpq gives up at the first host that refuses the login. A standby refuses the login
-/// until it has replayed the creation of the tenant and its password. A standby that keeps up has already replayed
-/// both, and a failover promotes such a standby.
+/// until it has replayed the WAL that creates the tenant and sets its password. A caught-up standby has already
+/// replayed that WAL, and a failover promotes a caught-up standby.
 pub fn primary_first<'a>(primary: &'a v1::Endpoint, resolution: &'a v1::Resolution) -> Vec<&'a v1::Endpoint> {
     let mut servers: Vec<_> = resolution.members.iter().filter(|member| *member != primary).collect();
     servers.sort_by_key(|member| !resolution.read.contains(member));

@@ -22,13 +22,13 @@ pub(crate) struct Identity {
     key_pem: Zeroizing<String>,
 }
 
-/// Whether a principal's id is this identity's.
+/// Whether `id` is the principal id of the `admin-psql` service.
 pub(crate) fn has_id(id: &str) -> bool {
     id.split('/').skip(3).eq(["svc", NAME])
 }
 
 /// Creates a join token as `admin`, and exchanges the token for the identity. Returns `None` if an admin has revoked
-/// the identity or limited it to some tenants, because enrolling it again would undo that.
+/// the identity or limited it to some tenants, because enrolling again would undo that restriction.
 pub(crate) async fn enroll(admin: &Session) -> Result<Option<Identity>, Failure> {
     let api = admin.api()?;
     let listed = paging::all(|page_token| async move {
@@ -71,8 +71,10 @@ impl Identity {
     }
 }
 
-/// Enrolls the identity again if `context` holds it and its certificate has expired. A service's certificate lasts
-/// one day, and a person does not run `reeve psql` every day. Any other identity is left alone.
+/// Enrolls `admin-psql` again if `context` holds an expired certificate of that service. Any other identity is left
+/// alone.
+///
+/// The certificate often expires unrenewed, because it lasts one day and a person does not run `reeve psql` every day.
 pub(super) async fn replace_if_expired(admin: &Session, context: &Context) -> Result<(), Failure> {
     let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca)
         .is_ok_and(|held| has_id(&held.spiffe().to_string()) && held.not_after() <= SystemTime::now());

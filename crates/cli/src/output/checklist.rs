@@ -1,4 +1,4 @@
-//! Prints checks, one per line. Under a check that did not pass, prints the problems and their fixes.
+//! Prints the results of checks, one per line. A check that did not pass is followed by its problems and their fixes.
 
 use std::fmt::Write;
 

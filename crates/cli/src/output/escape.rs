@@ -29,7 +29,7 @@ fn escape_except(text: &str, kept: &[char]) -> String {
     escaped
 }
 
-/// Like `printable_lines`, but keeps the codes with which `Session::paint` sets and resets a colour.
+/// Like `printable_lines`, but keeps the ANSI colour codes that `Session::paint` writes.
 pub fn printable_with_colours(text: &str) -> String {
     let mut pieces = text.split('\u{1b}');
     let mut escaped = printable_lines(pieces.next().unwrap_or_default());

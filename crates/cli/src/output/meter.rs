@@ -53,7 +53,7 @@ impl fmt::Display for StepProgress {
 #[derive(Default)]
 pub struct Meter {
     last: Option<StepProgress>,
-    /// A move's progress, which is shown in place of the step's.
+    /// The progress of a tenant move. If set, it is shown instead of the step's progress.
     of_move: Option<String>,
     line: Option<ProgressBar>,
     logged: Option<Instant>,

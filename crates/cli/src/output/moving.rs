@@ -1,4 +1,6 @@
-//! Output for the plan, progress and pause of a tenant's move or of `tenant import --follow`.
+//! Formats the plan, progress and pause of a tenant move. `tenant import --follow` uses the same output.
+//!
+//! The pause is the time for which the move interrupts the tenant's requests.
 
 use std::fmt;
 
@@ -121,8 +123,9 @@ impl From<&v1::MoveStatus> for Plan {
                 ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
-            // An import has no `from_group` and no plan, but the CLI has already checked that the import can be
-            // online. A move without a plan has not been inspected yet.
+            // An empty `from_group` means an import. An import has no plan, but the CLI has already checked that the
+            // import can be online. If a move has no plan, the tenant's database has not been inspected yet, so
+            // `online` is unknown.
             None if status.online => {
                 Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
             }

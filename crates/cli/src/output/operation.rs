@@ -180,7 +180,7 @@ impl Operation {
         )
     }
 
-    /// A table of each step's `proof`: the lines in which the step reports its checks and changes.
+    /// A table of each step's `proof` lines, which describe what the step checked and changed.
     fn log(&self) -> Page {
         let proved = self.steps.iter().filter(|step| !step.proof.is_empty());
         let rows: Vec<_> = proved.map(|step| vec![step_label(&step.name), step.proof.join("\n")]).collect();

@@ -17,7 +17,7 @@ const GAP: usize = 2;
 const CUT_MIN: usize = 8;
 /// The minimum width of a wrapped column. Narrower text is unreadable.
 const WRAP_MIN: usize = 20;
-/// Headings of earlier releases and their current names. `--columns` accepts both.
+/// Pairs of a column's heading in earlier releases and its current heading. `--columns` accepts both.
 const RENAMED_HEADINGS: &[(&str, &str)] = &[
     ("AGAIN", "RETRY"),
     ("CHANGE", "ROTATION"),
@@ -426,7 +426,7 @@ fn finished(grid: &mut Grid, wrapped: Option<(usize, usize)>) -> String {
         Some(_) => ContentArrangement::Dynamic,
         None => ContentArrangement::Disabled,
     });
-    // Disable the overall limit, so that only the wrapped column is narrower than its content.
+    // Disable the limit on the table's total width, so that only the wrapped column is narrower than its content.
     grid.set_width(u16::MAX);
     for (at, column) in grid.column_iter_mut().enumerate() {
         column.set_padding((0, GAP as u16));

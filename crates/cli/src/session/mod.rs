@@ -119,7 +119,8 @@ impl Session {
         }
     }
 
-    /// Renews the certificate, if this run has used it and renewal is due. The error is a warning for the user.
+    /// Renews the certificate, if this run has used it and renewal is due. On failure, returns a warning to show to
+    /// the user.
     pub async fn renew(&self) -> Result<(), String> {
         match self.connection.get() {
             Some(used) => renewal::renew_if_due(&used.api, &used.credentials, &used.files).await,
@@ -154,7 +155,7 @@ impl Session {
         reeve_proto::audit_reason::with(request, &self.globals.reason)
     }
 
-    /// The version that every node and agent has reached.
+    /// The cluster version, which every registry node and agent supports.
     pub async fn cluster_version(&self) -> Result<u32, Failure> {
         let request = self.ask(reeve_client::v1::GetClusterRequest::default());
         let cluster = self.api()?.cluster().get_cluster(request).await?;
@@ -218,7 +219,7 @@ impl Session {
         self.put(&format!("{line}\n")).map(drop)
     }
 
-    /// Writes a document such as SQL or CSV. A file or a pipe gets it unchanged; on a terminal it is escaped.
+    /// Writes a document such as SQL or CSV to standard output. Control characters are escaped only on a terminal.
     pub fn put_document(&self, text: String) -> Result<(), Failure> {
         self.put(&escape_on_terminal(text)).map(drop)
     }
@@ -275,7 +276,8 @@ impl Session {
         Ok(Connection { api: Api::connect(&nodes, &credentials)?, credentials, files })
     }
 
-    /// A separate registry client for long-running commands, and a future that keeps a service's certificate renewed.
+    /// Returns a separate registry client for a long-running command. Also returns a future that keeps renewing the
+    /// certificate if the identity is a service.
     pub fn lasting(&self) -> Result<(Api, impl Future<Output = ()> + Send + 'static), Failure> {
         let (nodes, files) = self.identity()?;
         let credentials = load(&files)?;

@@ -37,7 +37,7 @@ impl Session {
     }
 }
 
-/// Fetches all people. Errors are ignored, because nodes of earlier releases lack the call.
+/// Fetches all people. Errors are ignored, because registry nodes of earlier releases do not implement `ListPeople`.
 async fn fetch(api: &Api) -> People {
     let (mut people, mut next) = (People::default(), Some(People::first_page()));
     while let Some(request) = next {

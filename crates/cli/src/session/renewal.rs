@@ -13,13 +13,13 @@ use crate::output::time;
 /// The timeout of a renewal. It can be short: the command has already printed its result, and if the renewal times
 /// out, the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The lifetime of people's certificates that were issued before the CLI could renew them. Such a certificate is due
-/// for renewal once it is `OLD_RENEWS_AFTER` old.
+/// The lifetime of a person's certificate in earlier releases, in which the CLI could not renew certificates. A
+/// certificate with this lifetime is due for renewal when its age reaches `OLD_RENEWS_AFTER`.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
 
-/// Renews the certificate if renewal is due. The error is a warning for the user.
+/// Renews the certificate if renewal is due. On failure, returns a warning to show to the user.
 pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
     let expires = credentials.not_after();
     // Nodes and agents renew through other calls.

@@ -69,22 +69,22 @@ impl Args {
 enum Fault {
     /// All of the host's processes are stopped with SIGSTOP, so that its peers get neither data nor a reset.
     HostLost,
-    /// The host is lost in the same way, but Reeve's group has a lease of 1 s.
+    /// Like `host-lost`, but Reeve's group has a lease of 1 s.
     HostLostShortLease,
     PostgresKilled,
     Switchover,
 }
 
-/// Each fault, its name, and the target for Reeve's median gap as a multiple of Patroni's.
+/// Each fault, its name, and the target ratio of Reeve's median gap to Patroni's median gap.
 const FAULTS: [(Fault, &str, f64); 4] = [
     (Fault::HostLost, "Host lost", 0.2),
     (Fault::HostLostShortLease, "Host lost, 1 s lease", 0.1),
     (Fault::PostgresKilled, "PostgreSQL killed", 0.3),
     (Fault::Switchover, "Planned switchover", 0.25),
 ];
-/// The target for the gap after `--grow-to` has added tenants, as a multiple of the gap before.
+/// The target for `--grow-to`: adding the tenants may lengthen the median gap by at most this factor.
 const GROWN_AIM: f64 = 1.5;
-/// The target for a gap with a distant registry, as a multiple of the gap without the delay.
+/// The target for `--registry-delay-ms`: the delay may lengthen the median gap by at most this factor.
 const DISTANT_AIM: f64 = 2.0;
 
 /// One fault, its name, and Reeve's gaps.
@@ -116,7 +116,7 @@ async fn main() -> Result<()> {
     if args.registry_delay_ms == 0 {
         return Ok(());
     }
-    // Start a second fleet, because the first has no proxies, and only a proxy can delay a link.
+    // Delaying network traffic needs proxies. The first fleet was started without proxies, so start a second fleet.
     let measure = async |reeve: &Reeve| compare_distant(&args, reeve).await;
     with_reeve(Fleet::builder(), args.tenants, measure).await
 }
@@ -135,7 +135,7 @@ async fn with_reeve(
     measured.and(stopped)
 }
 
-/// Runs a writer while two threads per core spin.
+/// Runs a writer while every core is kept busy by two spinning threads.
 async fn saturate(reeve: &Reeve, minutes: u64) -> Result<()> {
     if minutes == 0 {
         return Ok(());
@@ -239,7 +239,7 @@ fn row(name: &str, gaps: &[f64], baseline: &[f64], aim: f64) -> Result<[String; 
 async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
     let old = cluster.wait_healthy().await?;
     let writer = Writer::start(cluster.logins(), old).await?;
-    // A random delay, so that the trials do not always hit the systems' timers in the same phase.
+    // Wait for a random time, so that the fault does not always occur at the same point in a system's timer cycle.
     tokio::time::sleep(Duration::from_millis(rand::random_range(0..1_000))).await;
     let injected = writer.elapsed();
     cluster.inject(fault, old).await?;

@@ -177,7 +177,7 @@ impl Patroni {
             index.with_context(|| format!("no {role}: {cluster}"))
         };
         let (primary, synchronous) = (index_of("leader")?, index_of("sync_standby")?);
-        // etcd's entry for a member that has just failed is out of date, so ask the primary too.
+        // The list above comes from etcd, which is out of date if a member has just failed. So ask the primary too.
         let status: Value = serde_json::from_str(&http::get(&self.members[primary].api, "/primary").await?)?;
         let streaming = |members: &[Value]| members.iter().filter(|one| one["state"] == "streaming").count();
         let counts = [streaming(listed), status["replication"].as_array().map_or(0, |all| streaming(all))];

@@ -18,7 +18,7 @@ use crate::TIMEOUT;
 pub const CREATE_TABLE: &str = "CREATE SCHEMA bench; CREATE TABLE bench.write (id bigint PRIMARY KEY); \
                                 GRANT USAGE ON SCHEMA bench TO PUBLIC; GRANT SELECT, INSERT ON bench.write TO PUBLIC";
 const PAUSE: Duration = Duration::from_millis(20);
-/// The writer waits for this many acknowledged rows before a fault, and for as many again after it.
+/// The writer waits for this many acknowledged rows twice: before a fault, and after the fault.
 const ROWS_AROUND: usize = 100;
 
 struct Row {

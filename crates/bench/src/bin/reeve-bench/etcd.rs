@@ -40,7 +40,7 @@ pub struct Etcd {
     pub keys: Vec<String>,
     /// The value that the benchmark writes. It is an encoded update request from Reeve's API.
     pub change: Vec<u8>,
-    // Dropped last, because it holds the members' data.
+    // This field is last, so that the members are stopped before their data folder is removed.
     _dir: TempDir,
 }
 
@@ -53,7 +53,7 @@ struct Member {
 }
 
 impl Etcd {
-    /// Starts etcd, and stores a resolve response under one key for each tenant.
+    /// Starts etcd, and stores one key for each tenant. Each key's value is an encoded `Resolve` response.
     pub async fn start(program: &Path, registry: &Registry) -> Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("reeve-bench-etcd-").tempdir()?;
         let credentials = certify(dir.path())?;

@@ -1,7 +1,7 @@
 //! Kills the leader repeatedly. For each kill, it measures the longest gap between acknowledged calls.
 //!
-//! A call starts on each node every 10 ms, without waiting for earlier calls. This detects the first moment at which a
-//! node serves again, instead of measuring a client's timeout.
+//! The benchmark sends a new call to each node every 10 ms, without waiting for earlier calls. It therefore detects
+//! the first moment at which a node serves again. If it waited for each call, it would measure the client's timeout.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -57,8 +57,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
         gaps.reads.push(reads.as_secs_f64());
     }
     let settings = Settings { connections: NODES, kills: Some(plan.kills), ..plan.settings() };
-    // A row's ratio is Reeve's quantile divided by etcd's quantile. The row's range is the lowest and the highest
-    // ratio of any single kill.
+    // Each row of the results shows a ratio: a quantile of Reeve's gaps divided by the same quantile of etcd's gaps.
+    // The row also shows a range, from the lowest to the highest ratio of any single kill.
     let trials = Comparison::of(&gaps.ours, &gaps.peer)?;
     let row = |part| {
         let of = |gaps: &[f64]| quantile(gaps, part).context("no kill was timed");

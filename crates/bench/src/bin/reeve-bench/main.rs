@@ -1,7 +1,7 @@
 //! `make bench`: measures a three-node registry and a three-node etcd cluster on this machine, in alternating rounds.
 //!
-//! `rounds`, `watchers` and `leader_kills` use both clusters. `scale`, `profile` and `pgo_training` each start their
-//! own registry.
+//! The modules `rounds`, `watchers` and `leader_kills` use both clusters. The modules `scale`, `profile` and
+//! `pgo_training` each start their own registry.
 
 mod etcd;
 mod key_rotation;
@@ -29,8 +29,8 @@ use self::etcd::Etcd;
 use self::plan::Plan;
 use self::registry::Registry;
 
-/// The load generator runs on the same cores as the nodes, so it must use little CPU. With the system allocator, the
-/// generator would spend a sixth of its time allocating.
+/// This program generates its load on the same cores that the nodes use, so it must use little CPU. With the system
+/// allocator, it would spend a sixth of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -201,7 +201,8 @@ async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The output path for one part, in a subfolder so that it cannot overwrite a full run's results.
+/// The output path for a run with `--part`. The path is in a subfolder, so that a full run's results are not
+/// overwritten.
 fn aside(out: &Path, part: Part) -> PathBuf {
     let dir = out.parent().unwrap_or(Path::new("."));
     let file = out.file_name().unwrap_or("summary.json".as_ref());

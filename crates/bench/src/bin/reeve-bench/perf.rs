@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use crate::say;
 
-/// Samples per second on each CPU. The number is odd, so that sampling does not synchronize with periodic work.
+/// Samples per second on each CPU. It is not a round number, so that sampling does not synchronize with periodic work.
 pub const FREQUENCY: u32 = 499;
 /// The fields that `perf script` prints. `comm` is the thread's name.
 const FIELDS: &str = "comm,pid,tid,time,event,ip,sym,dso";

@@ -17,14 +17,15 @@ pub const READING: usize = 256;
 /// The levels of write concurrency to measure. Each level gets its own row in the results.
 pub const WRITING: [usize; 5] = [1, 16, 64, 256, 1024];
 pub const WATCHERS: [usize; 2] = [1_000, 10_000];
-/// Each watcher uses one stream, so this must stay below the 200 streams that HTTP/2 servers allow on a connection.
+/// HTTP/2 servers allow 200 streams on a connection, and each watcher uses one stream. So this must stay below 200.
 const WATCHERS_PER_CONNECTION: usize = 84;
-/// The rate of an open-loop run, as a fraction of the closed-loop throughput.
+/// An open-loop run starts calls at a fixed rate. That rate is this fraction of the throughput of the closed-loop run,
+/// in which each worker waits for a response before it makes its next call.
 const OPEN_LOOP_PART: f64 = 0.7;
 /// The maximum number of concurrent calls in an open-loop run.
 pub const OPEN_LOOP_IN_FLIGHT: usize = 1_024;
 /// The maximum number of writes in all rounds together. Each write uses a request id. The registry keeps each id for a
-/// day, and holds at most a million. This limit leaves some ids for the measurements of watchers and of leader kills.
+/// day, and holds at most a million ids. The rest of that million is for measuring watchers and leader kills.
 const CHANGES_MAX: u64 = 900_000;
 
 /// The maximum number of writes while profiling. They all come from one principal and each uses a request id. The
@@ -34,9 +35,8 @@ const PROFILED_CHANGES_MAX: u64 = 90_000;
 /// The maximum number of tenants to create through the API. Creating more would take hours, and would exceed the
 /// registry's limit on request ids.
 const ONBOARDED_MAX: usize = 200_000;
-/// Scales the duration of the write load that measures snapshots. The load runs for 30 s (12 s with `--quick`) per
-/// `SNAPSHOT_TENANTS` tenants. A snapshot of more tenants takes longer, and every node must complete several snapshots
-/// during the load.
+/// To measure snapshots, a write load runs for 30 s (12 s with `--quick`) per `SNAPSHOT_TENANTS` tenants. Every node
+/// must complete several snapshots during the load, and a snapshot of more tenants takes longer.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]

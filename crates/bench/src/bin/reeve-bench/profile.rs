@@ -56,7 +56,7 @@ pub async fn run(plan: &Plan, program: &Path, to: &Path, call_graph: &str) -> Re
     Ok(())
 }
 
-/// Records a load with retries, because perf sometimes fails silently on a busy machine.
+/// Profiles one load. Retries on failure, because perf sometimes fails silently on a busy machine.
 async fn recorded(
     perf: &Perf,
     plan: &Plan,

@@ -51,7 +51,7 @@ impl Registry {
         })
     }
 
-    /// The nodes' addresses, with the leader last so that a single connection goes to a follower.
+    /// The nodes' addresses. The leader is last, so that a load with only one connection uses a follower.
     pub async fn endpoints(&self) -> Result<Vec<String>> {
         let leader = self.fleet.leader().await?.address().to_owned();
         let mut endpoints = self.fleet.addresses();
@@ -114,7 +114,7 @@ pub async fn fleet(program: &Path, cluster: &str) -> Result<Fleet> {
     growing(program, cluster, 0).await
 }
 
-/// Like `fleet`, but `later` of the three nodes are spares that have yet to join.
+/// Like `fleet`, but some of the three nodes are spares that have not joined yet. `later` is the number of spares.
 pub async fn growing(program: &Path, cluster: &str, later: u64) -> Result<Fleet> {
     ensure!(program.is_file(), "there is no {}; build it first", program.display());
     let no_agents: [&str; 0] = [];
@@ -159,7 +159,7 @@ fn settings() -> Table {
         [bench]
         empty = true
 
-        // Raise the rate limit on joins, because hundreds of fake agents join from one address.
+        // Raise the rate limit for joining the cluster, because hundreds of fake agents join from one address.
         [limits.rates.join]
         per_second = 20
         burst = 2000

@@ -82,8 +82,8 @@ impl Comparison {
     }
 }
 
-/// Returns `value`, or `floor` if `value` is smaller. `floor` is the measurement's resolution, below which ratios are
-/// meaningless.
+/// Returns the larger of `value` and `floor`. `floor` is the measurement's resolution. A ratio computed from smaller
+/// values would be meaningless.
 pub fn no_finer_than(floor: f64, value: f64) -> f64 {
     value.max(floor)
 }

@@ -96,7 +96,7 @@ pub struct Settings {
     pub fsync: &'static str,
     /// Whether the run was a smoke test, whose values are not valid measurements.
     pub quick: bool,
-    /// The number of tenants in Reeve, and of keys in the peer.
+    /// The number of tenants in Reeve. The peer holds the same number of keys.
     pub tenants: usize,
     pub connections: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,7 +161,7 @@ pub struct Row {
     pub cpu_us: Option<[f64; 2]>,
     pub unit: Unit,
     pub settings: Settings,
-    /// Stored separately, in `rounds.json`.
+    /// The values that each round measured. They are stored separately, in `rounds.json`.
     #[serde(skip)]
     pub rounds: Option<Rounds>,
 }

@@ -6,7 +6,7 @@
 //! dir/        root.key                 the key provider's file, the same on each node
 //! dir/n1/     registry.toml node.crt node.key.pem root.crt data/bootstrap.json
 //! ```
-//! The first node reads bootstrap.json once, encrypts its secrets, and deletes it.
+//! The first node reads bootstrap.json once, encrypts the secrets from that file, and then deletes the file.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -32,7 +32,8 @@ pub struct InitOptions {
     /// The addresses that the first node listens on and advertises.
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
-    /// Node ids, each with an address that the first node dials instead of that peer's advertised address.
+    /// Pairs of a peer's node id and an address. The first node dials this address instead of the peer's advertised
+    /// address.
     pub peers: Vec<(u64, String)>,
     /// Further settings of the first node, as tables of its configuration file.
     pub settings: toml::Table,
@@ -73,7 +74,7 @@ impl IdentityFiles {
         IdentityFiles { cert: dir.join("admin.crt"), key: dir.join("admin.key"), ca: dir.join("root.crt") }
     }
 
-    /// Whether the files can be read and the certificate has expired.
+    /// Whether the certificate has expired. Returns `false` if the files cannot be loaded.
     pub fn has_expired(&self) -> bool {
         self.load().is_ok_and(|held| held.not_after() <= SystemTime::now())
     }
@@ -158,7 +159,8 @@ pub fn cluster_init(options: &InitOptions) -> Result<NewCluster> {
     let admin_files = IdentityFiles::admin(dir);
     certify(&issuer, &admin, &Usage::Client, &admin_files, &root.cert_pem)?;
 
-    // The root key is appended to `issuing_key_pem`, because a node of release 0.1 would refuse an additional field.
+    // The root CA's key is appended to `issuing_key_pem`. It cannot have its own field in `bootstrap.json`, because a
+    // node of release 0.1 refuses unknown fields.
     let ca_keys = Zeroizing::new([issuing.key_pem.as_str(), root.key_pem.as_str()].concat());
     let mut bootstrap = Bootstrap {
         cluster: &options.cluster,

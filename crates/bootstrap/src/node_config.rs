@@ -37,7 +37,7 @@ pub struct NodeConfig {
     pub listen: ListenAddresses,
     pub advertise: AdvertisedAddresses,
     pub provider_key: PathBuf,
-    /// Node ids, each with an address that this node dials instead of that peer's advertised address.
+    /// Pairs of a peer's node id and an address. This node dials that address instead of the peer's advertised address.
     pub peers: Vec<(u64, String)>,
     /// The API addresses of existing nodes, which this node contacts to join the cluster.
     pub seeds: Vec<String>,

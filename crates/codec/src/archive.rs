@@ -43,7 +43,7 @@ pub fn decode(bytes: &[u8]) -> Result<Change, DecodeError> {
     crate::read(bytes)
 }
 
-/// Decodes a sequence of changes, which must use all of the bytes.
+/// Decodes a sequence of changes. Fails if bytes are left over after the last change.
 pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, DecodeError> {
     // The reader does not expose its position, so append a nil to mark the end of the input. If the last change is
     // truncated, the marker is read as part of that change, and decoding fails.

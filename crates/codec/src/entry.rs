@@ -7,12 +7,12 @@ use rmp_serde::config::BytesMode;
 
 use crate::DecodeError;
 
-/// Hashes, salts and encrypted secrets are written as byte strings, because arrays of numbers are slow to read. Every
-/// release reads both forms.
+/// Encodes an entry. Hashes, salts and encrypted secrets are written as byte strings instead of arrays of numbers,
+/// which are slow to decode. Every release can decode both forms.
 pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
-    // The log's cache holds thousands of entries and counts only their lengths, so spare capacity would be memory
-    // that the cache does not count.
+    // The log's cache holds thousands of these buffers, and computes its size from their lengths. Any spare capacity
+    // would use memory that the cache does not count.
     bytes.shrink_to_fit();
     Ok(bytes)
 }

@@ -1,8 +1,8 @@
-//! Encodes and decodes log entries, State and the archive as MessagePack.
+//! Encodes and decodes log entries, the registry's `State` and the archive as MessagePack.
 //!
-//! serde's generic code is compiled once for each combination of a type and a reader or writer, in the crate that uses
-//! the combination. For State, that code takes minutes to optimize. To compile it only once, this crate has one reader
-//! type, one writer type, and no generic public function.
+//! serde's generic code for a type is compiled again for each reader or writer type, and in each crate that calls it.
+//! For `State`, that code takes minutes to optimize. To compile it only once, this crate has one reader type, one
+//! writer type, and no generic public function.
 
 pub mod archive;
 pub mod entry;
@@ -22,7 +22,8 @@ const BUFFER_BYTES: usize = 1 << 10;
 
 type Reader<'a> = rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>;
 
-/// Writes a value with its field names. An error from `to` is kept in the source chain of the returned error.
+/// Writes a value with its field names. If the writer `to` fails, its error is kept in the source chain of the
+/// returned error.
 fn write(value: &impl Serialize, mode: BytesMode, to: &mut dyn Write) -> io::Result<()> {
     let writer = rmp_serde::Serializer::new(BufWriter::with_capacity(BUFFER_BYTES, to));
     let mut writer = writer.with_struct_map().with_bytes(mode);

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
 
-/// An entry that is forwarded to the leader. It comes with its caller, so that the leader can authorize it again.
+/// An entry that is forwarded to the leader. The caller's identity is included, so that the leader can repeat the
+/// authorization check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForwardedProposal {
@@ -31,7 +32,7 @@ pub enum LeaderDecision {
 /// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
-    /// State's revision after the entry.
+    /// The revision of `State` after the entry was applied.
     pub revision: Revision,
     pub outcome: Result<Answer, Refusal>,
 }

@@ -20,7 +20,8 @@ impl PgDump {
         // Quote all names, because the tenant's server may run a later major version that reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
-            // The server converts the streamed changes to UTF-8, so let it convert the dump's rows too.
+            // With a snapshot, the import also replicates later changes, and the server converts those changes to
+            // UTF-8. Have the server convert the dump's rows too.
             command.args(["--snapshot", id, "--encoding=UTF8", "--no-password"]);
             command.env("PGAPPNAME", APPLICATION_NAME);
         }

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-/// libpq's default socket folder depends on its build, so a line for `localhost` matches any of these folders.
+/// In libpq, a `localhost` line in the password file also matches the default socket folder. That default depends on
+/// how libpq was built, so all of these folders count as the default.
 const DEFAULT_SOCKET_FOLDERS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
 /// The text of a password file.

@@ -1,4 +1,5 @@
-//! Reads the file that `keys.path` or `--root-key` names: a root key, a recovery key, or an exported ring.
+//! Reads the key file given by `keys.path` or `--root-key`. The file holds a root key, a recovery key, or an exported
+//! key ring.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -71,7 +72,8 @@ impl KeyFile {
         Some(file)
     }
 
-    /// The key, if this is a file provider's file.
+    /// Returns the root key if this is a plain key file, as used by the `file` provider. Returns `None` for any other
+    /// kind of file.
     pub fn plain_key(&self) -> Option<&RootKey> {
         self.roots.first().filter(|_| self.recovery.is_empty())
     }
@@ -86,7 +88,8 @@ impl KeyFile {
         self.recovery.iter().map(RecoveryKey::id).collect()
     }
 
-    /// The ids of the older keys in a recovery key's file. Those keys open backups that predate the newest key.
+    /// The ids of all keys in a recovery key file except the newest recovery key. These older keys decrypt backups
+    /// that were made before the newest key existed.
     pub fn older_ids(&self) -> Vec<String> {
         let Some((_, older)) = self.recovery.split_first() else {
             return Vec::new();
@@ -100,8 +103,8 @@ impl KeyFile {
         KeyFile::default().with_recovery_key(key, None)
     }
 
-    /// The text of a file that holds the recovery key `new`, all keys of this file, and `first`. `first` is the
-    /// cluster's first root key.
+    /// Returns the text of a new recovery key file. The new file holds the recovery key `new`, all keys of this
+    /// `KeyFile`, and the cluster's first root key, `first`.
     pub(crate) fn with_recovery_key(&self, new: &RecoveryKey, first: Option<&RootKey>) -> Zeroizing<String> {
         let mut text = Zeroizing::new(RECOVERY_HEADER.to_owned());
         let mut add = |id: &str, key: &[u8; 32]| {

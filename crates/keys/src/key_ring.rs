@@ -23,8 +23,8 @@ use crate::root_key::fingerprint;
 use crate::wrap::Body;
 use crate::{Error, KeyFile, KeyProvider, RecoveryKey, RootKey, Secret, provider, random, recovery};
 
-/// How long to wait before retrying a ring that could not be opened. The key objects of many tenants may hold the same
-/// ring, so without this delay the failing attempt would be repeated for each tenant.
+/// How long to wait before retrying a ring that could not be opened. The backups of many tenants may come with the
+/// same ring. Without this delay, the failing attempt would be repeated for each tenant.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Decrypts secrets by key id, and encrypts them with the current root key.
@@ -88,13 +88,13 @@ impl KeyRing {
 
     /// Loads the keys. `active` and `pending` are the rings in a node's folder. Offline commands pass `None` for both.
     ///
-    /// It may call the provider. If rings are given, at least one of them must be opened successfully.
+    /// This function may call the provider. If rings are given, it fails unless it can open at least one of them.
     pub fn load(file: KeyFile, active: Option<Ring>, pending: Option<Ring>) -> Result<KeyRing, Error> {
         let active = active.or_else(|| file.ring.clone());
         let keys = KeyRing::new(file);
         let opened = active.map_or(Ok(()), |ring| keys.activate(&Arc::new(ring)));
-        // Try the pending ring too. It may have become active while the node was down, and the provider of the saved
-        // active ring may be gone.
+        // Try the pending ring too, because it may have become active while the node was down. In that case the
+        // node's `active` ring is outdated, and its provider may no longer exist.
         let Some(pending) = pending else {
             return opened.map(|()| keys);
         };
@@ -138,10 +138,11 @@ impl KeyRing {
         self.inner.read().key(id).is_some()
     }
 
-    /// Decrypts a ring. Tries the key file, then the providers of the key file and of the active ring, then `trusted`.
+    /// Decrypts a ring. First tries the keys in the key file. Then tries these providers in order: the key file's
+    /// provider, the active ring's provider, and `trusted`.
     ///
-    /// The provider that `ring` itself names is called only if it is passed as `trusted`. A ring from a backup store
-    /// is not authenticated yet, so it could name an attacker's address. Calling that address would send the
+    /// `ring.provider` is not tried unless the caller passes it as `trusted`. A ring from a backup store is not
+    /// authenticated yet, so its provider could have an attacker's address. Calling that address would send the
     /// provider's credentials to the attacker.
     fn unlock(&self, ring: &Ring, trusted: Option<&Provider>) -> Result<Body, Error> {
         let file = self.inner.read().file.clone();
@@ -229,7 +230,8 @@ impl KeyRing {
         self.inner.write().others.retain(|digest, _| Some(*digest) == pending);
     }
 
-    /// Forgets the keys of a key file that was removed, except for the file provider's own key.
+    /// Forgets the keys that were loaded from the key file. Call this once that file has been removed. The key with
+    /// the id `provider_key` is kept, because the current provider uses it.
     pub fn forget_file(&self, provider_key: &str) {
         let mut inner = self.inner.write();
         inner.file.roots.retain(|key| key.id() == provider_key);
@@ -311,8 +313,8 @@ impl KeyRing {
         inner.file.with_recovery_key(new, first)
     }
 
-    /// Proves that the caller can open the active ring. The proof is valid only for the change that `subject`
-    /// describes.
+    /// Returns a proof that the caller can open the active ring. The proof is valid only for the key change described
+    /// by `subject`.
     pub fn proof(&self, subject: &str) -> Vec<u8> {
         self.derive(&format!("key_change/{subject}")).to_vec()
     }

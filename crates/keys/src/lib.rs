@@ -5,8 +5,8 @@
 //! recovery key ───────┘         ├─► WAL keys ───► the passphrases of WAL archives
 //!                               └─► backup keys ► tenants' later backup keys
 //! ```
-//! Every function is synchronous. A function that calls a provider can block for a few seconds, so its documentation
-//! mentions that call.
+//! Only `provider::read_secret` is async. A function that calls a provider can block for a few seconds. The
+//! documentation of each such function says that it calls the provider.
 
 mod key_file;
 mod key_ring;

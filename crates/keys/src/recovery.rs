@@ -1,8 +1,8 @@
 //! The recovery key: an X25519 key pair whose private key is kept offline.
 //!
-//! Nodes need only the public key to encrypt each new key ring for recovery. This also means that anyone with the
-//! public key could forge a ring that the recovery key decrypts. The public key is therefore stored inside the ring's
-//! encrypted body, which hides it from an attacker who can read backups.
+//! Nodes need only the public key to encrypt each new key ring for recovery. But an attacker with the public key could
+//! likewise forge a ring, and the private key would decrypt that ring. The public key is therefore kept secret. It is
+//! stored inside the ring's encrypted body, so reading the backups does not reveal it.
 
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use reeve_domain::digest;

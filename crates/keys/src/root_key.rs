@@ -22,17 +22,18 @@ pub trait KeyProvider: Send + Sync {
     /// Decrypts a secret, if it was encrypted with the same `aad`.
     fn open(&self, sealed: &Sealed, aad: &str) -> Result<Zeroizing<Vec<u8>>, Error>;
 
-    /// The HMAC-SHA256 of `purpose` under the current root key. The result changes when the root key is rotated, so
-    /// stored data must not depend on the result.
+    /// Returns the HMAC-SHA256 of `purpose`, keyed with the current root key. The result changes when the root key is
+    /// rotated, so stored data must not depend on the result.
     fn derive(&self, purpose: &str) -> Zeroizing<Vec<u8>>;
 
-    /// Encrypts a secret that will be stored outside the cluster. The caller must store the returned ring with it.
+    /// Encrypts a secret that will be stored outside the cluster. The caller must store the returned key ring with the
+    /// secret.
     fn seal_for_export(&self, aad: &str, plain: &[u8]) -> Result<(Sealed, Option<Arc<Ring>>), Error> {
         Ok((self.seal(aad, plain)?, None))
     }
 
-    /// Decrypts an exported secret. If the root key for it is not loaded, this first decrypts the ring that was stored
-    /// with the secret. Decrypting that ring may call the provider.
+    /// Decrypts an exported secret. If the secret's root key is not loaded, this method first decrypts the key ring
+    /// that was stored with the secret. That step may call the ring's provider, such as Vault or AWS KMS.
     fn open_export(
         &self,
         sealed: &Sealed,

@@ -4,9 +4,9 @@
 //! before the first change of keys:  nonce, ciphertext and tag, under the first root key
 //! afterwards:                       "ring DIGEST\n", then JSON with the ring, a key id and the envelope
 //! ```
-//! The envelope holds the tenant's keys, oldest first. Each object includes the key ring that it was encrypted with. A
-//! reader therefore needs only the object and either the provider or the recovery key, even in the middle of a
-//! rotation.
+//! The envelope is the encrypted list of the tenant's keys, oldest first. An object in the second format includes the
+//! key ring that it was encrypted with. To decrypt the object, a reader therefore needs only the provider or the
+//! recovery key. This is true even in the middle of a key rotation.
 
 use reeve_domain::backup::key_aad;
 use reeve_domain::cluster::keys::{Kind, Ring};
@@ -57,8 +57,8 @@ pub fn create(keys: &KeyRing, tenant: &TenantId) -> Result<Vec<u8>, Error> {
 pub fn open(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<TenantKeys, Error> {
     let stored = stored_keys(keys, tenant, object)?;
     let current = stored.last().cloned().ok_or_else(|| damaged(tenant))?;
-    // Add the derived keys too, because the object may lack them: a delayed write may have replaced it with an older
-    // version.
+    // Also add the keys that are derived from the ring's backup keys. The object normally holds them already, but a
+    // delayed write may have replaced the object with an older version.
     let mut others = with_derived(keys, stored)?;
     others.retain(|key| *key != current);
     others.reverse();
@@ -92,8 +92,8 @@ fn stored_keys(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<S
     Ok(plain.chunks(32).filter_map(secret).collect())
 }
 
-/// Adds one tenant key for each backup key in the ring. The added keys are derived rather than random, so that two
-/// agents that write the same object concurrently write the same keys.
+/// Adds one tenant key for each backup key in the ring. The added keys are derived rather than random. If two agents
+/// write the same object concurrently, both therefore write the same keys.
 fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, Error> {
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts the body of a ring, under a random key that is used only for that ring.
+//! Encrypts and decrypts the body of a key ring. Each ring's body is encrypted with its own random key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -5,9 +5,9 @@
 //! cargo bench -p reeve-load --bench resolve                 # means by criterion, then percentiles of single calls
 //! cargo bench -p reeve-load --bench resolve -- percentiles  # only the percentiles
 //! ```
-//! Each selector is built just before its call, as in a service that has just parsed it from a request. The
-//! percentiles do not include the time to build it. The row "clock overhead" shows the cost of the two clock reads
-//! around each call. That cost is not subtracted from the other rows.
+//! Each selector is built just before its call, because a real service parses a new selector from each request. The
+//! percentiles do not include the time to build the selector. The row "clock overhead" shows the cost of reading the
+//! clock before and after each call. That cost is not subtracted from the other rows.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation is a failed bench")]
 
@@ -145,7 +145,7 @@ fn subjects(tenants: u64) -> Vec<Arc<dyn Subject>> {
 enum Distribution {
     /// Zipf with exponent 1: the n-th busiest tenant gets 1/n as many requests as the busiest.
     Busiest,
-    /// Uniform, so that few tenants are in the CPU cache.
+    /// Uniform: all tenants are equally likely, so most lookups miss the CPU cache.
     Anybody,
 }
 
@@ -194,7 +194,8 @@ impl Changes {
     fn of(subject: &Arc<dyn Subject>, tenants: u64) -> Changes {
         let ended = Arc::new(AtomicBool::new(false));
         let (subject, is_over) = (subject.clone(), ended.clone());
-        // Send a change first, to renew leases that expired while the watch was idle.
+        // Send a change first. The leases of the client's cached entries may have expired while the watch was idle,
+        // and the change renews them.
         subject.change(0);
         let thread = thread::spawn(move || {
             let mut changes = 0;

@@ -49,7 +49,8 @@ impl Load {
     }
 }
 
-/// Creates a caller for each worker, runs them, and returns the results. Calls are numbered from 0.
+/// Runs the workers and returns their results. `caller` is called once for each worker, and returns the function that
+/// makes that worker's calls. That function receives the number of the call, starting at 0.
 pub async fn drive<M, C, F>(load: &Load, mut caller: M) -> Tally
 where
     M: FnMut(usize) -> C,

@@ -34,7 +34,8 @@ impl Level {
         }
     }
 
-    /// For `Bounded`, no level is sent, so that the registry's default applies, as it does for real clients.
+    /// The level to send in a request. For `Bounded`, real clients send no level and get the registry's default, so
+    /// this method returns `None`.
     fn wire(self) -> Option<v1::ReadLevel> {
         let level = match self {
             Level::Bounded => return None,

@@ -38,7 +38,8 @@ impl Tally {
 
     fn took(&mut self, took: Duration) {
         if self.latencies.is_none() {
-            // This fails only for invalid bounds or digits, which are constants here.
+            // Creating the histogram fails only if the bounds or the number of digits are invalid. Here they are
+            // valid constants.
             self.latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS).ok();
         }
         if let Some(latencies) = &mut self.latencies {

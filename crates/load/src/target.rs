@@ -68,7 +68,8 @@ impl Target {
     }
 }
 
-/// The key under which a failed call is counted: its stable reason, or else its status code.
+/// The key under which a failed call is counted. It is Reeve's error reason, such as `NO_LEADER`. If the status has no
+/// reason, the key is the gRPC status code.
 pub fn reason_of(status: &Status) -> String {
     match reason(status) {
         Some(reason) => reason_name(reason).to_owned(),

@@ -63,7 +63,8 @@ struct ChangeTimes {
 /// The delays until watchers received the changes.
 #[derive(Debug, Default)]
 pub struct WatchLatencies {
-    /// Measured from the acknowledgement. If a change reaches a watcher before the acknowledgement, the delay is zero.
+    /// Measured from the acknowledgement. If a watcher receives a change before the writer receives the
+    /// acknowledgement, the delay is zero.
     pub from_ack: Tally,
     /// Measured from the start of the call, so that a late acknowledgement cannot hide a delay.
     pub from_call: Tally,
@@ -78,7 +79,7 @@ pub async fn measure(
 ) -> Result<WatchLatencies, Error> {
     let after = revision(&channels[0], &tenants[0]).await?;
     let (tell, hear) = mpsc::unbounded_channel();
-    // Dropping this at the end stops the watchers.
+    // The watchers stop when this set is dropped at the end of the function.
     let mut watchers = JoinSet::new();
     for stream in open(channels, plan.watchers, after).await? {
         watchers.spawn(watch(stream, tell.clone()));
@@ -165,7 +166,7 @@ async fn watch(mut stream: Streaming<v1::WatchResponse>, tell: mpsc::UnboundedSe
             return;
         }
     };
-    // The receiver is gone once the run is over.
+    // Ignore a failed send, because the receiver is dropped when the run is over.
     let _ = tell.send(WatcherEvent::Ended(over));
 }
 

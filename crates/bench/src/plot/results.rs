@@ -1,4 +1,4 @@
-//! Reads a stored summary and the rounds that its rows were computed from.
+//! Reads the stored summary of a benchmark run, and the per-round values from which the summary was computed.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ pub(super) struct ValueWithRange {
 }
 
 impl StoredResults {
-    /// Parses a summary and its rounds. Older summaries have no rounds.
+    /// Parses a summary and its per-round values. `rounds` is `None` for older summaries, which were stored without
+    /// those values.
     pub fn parse(summary: &str, rounds: Option<&str>) -> Result<StoredResults> {
         Ok(StoredResults {
             rows: serde_json::from_str(summary).context("reading the summary")?,

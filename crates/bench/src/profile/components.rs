@@ -1,7 +1,8 @@
-//! Attributes each perf sample to a component. The innermost stack frame that belongs to a known component decides.
+//! Attributes each perf sample to a component. A sample goes to the component of its innermost known stack frame.
 //!
-//! General-purpose code (`core`, `std`, collections, futures) counts towards its caller. Copying, allocation and the
-//! kernel are separate components, because the way to reduce their cost does not depend on the caller.
+//! Time in general-purpose code (`core`, `std`, collections, futures) is attributed to the caller. Memory copies,
+//! allocation and the kernel are exceptions. They are components of their own, because their cost is reduced in the
+//! same way regardless of the caller.
 
 use super::fold::of_kernel;
 
@@ -132,7 +133,8 @@ fn of_frame(frame: &str) -> Option<&'static str> {
     known.map(|(component, _)| *component)
 }
 
-/// The path that a function belongs to. For `<T as Trait>::f` and for dropping a `T`, it is the path of `T`.
+/// Returns the Rust path by which a frame is matched to a module. For `<T as Trait>::f`, and for the code that drops a
+/// `T`, the result starts with the path of `T`.
 fn owner(frame: &str) -> &str {
     let dropped = ["core::ptr::drop_in_place<", "core::ptr::drop_glue::<"];
     let inner = dropped.iter().find_map(|start| frame.strip_prefix(start));

@@ -56,7 +56,7 @@ pub(super) fn of_kernel(frame: &str) -> Option<&str> {
     frame.strip_suffix(KERNEL)
 }
 
-/// Demangles Rust's v0 symbols. perf understands only the legacy scheme.
+/// Demangles Rust's v0 symbols, because perf demangles only symbols in Rust's legacy format.
 fn demangled(line: &str) -> String {
     if !line.contains(";_R") {
         return line.to_owned();

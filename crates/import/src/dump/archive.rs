@@ -43,8 +43,8 @@ pub(super) fn copy_custom(
             writer.end()?;
         }
     }
-    // Read to the end. `pg_dump > FILE` may append a second table of contents, and a failure of pg_dump or gzip is
-    // reported only at the end of the stream.
+    // Read the rest of the stream, because a failure of pg_dump or gzip is reported only at its end. Discard these
+    // bytes: `pg_dump > FILE` may append a second table of contents.
     io::copy(&mut source.reader, &mut io::sink()).map(drop)
 }
 
@@ -98,7 +98,8 @@ fn incomplete(entry: &Entry) -> io::Error {
     invalid(format!("the rows of table {} are incomplete; make the dump again", entry.qualified_name()))
 }
 
-/// Copies one table's rows, converted to UTF-8. Returns the number of empty lines at the end, outside quotes.
+/// Copies one table's rows, converted to UTF-8. Returns the number of trailing empty lines. Lines inside a quoted
+/// string or name do not count.
 ///
 /// Each line is converted separately. This is safe, because no encoding uses the line feed byte inside a multibyte
 /// character.
@@ -220,8 +221,8 @@ impl Files {
         Ok(Files::Tar(file, members))
     }
 
-    /// Opens a file. The files of a tar archive share one read position, so read each file to its end before opening
-    /// the next. This rule does not apply to a `.toc` file, which is read into memory at once.
+    /// Opens a file. The files of a tar archive share one read position, so the caller must read each file to its end
+    /// before opening the next. A `.toc` file is an exception, because this method reads all of it into memory.
     pub(super) fn open(&self, name: &str) -> io::Result<Reader> {
         if let Some(mut file) = self.find(name)? {
             if name.ends_with(".toc") {

@@ -5,8 +5,8 @@ use std::io;
 
 use super::invalid;
 
-/// Maps PostgreSQL's encoding names to the `encoding_rs` label of the same encoding or a superset. The Korean encodings
-/// and EUC_CN are left out, because that crate's tables for them differ from PostgreSQL's.
+/// Maps each PostgreSQL encoding name to an `encoding_rs` label. The label names the same encoding or a superset of
+/// it. The Korean encodings and EUC_CN are left out, because `encoding_rs` and PostgreSQL decode them differently.
 const NAMES: &str = "UTF8=utf-8 SQL_ASCII=utf-8 LATIN1=iso-8859-1 LATIN2=iso-8859-2 LATIN3=iso-8859-3 LATIN4=iso-8859-4 \
     LATIN5=iso-8859-9 LATIN6=iso-8859-10 LATIN7=iso-8859-13 LATIN8=iso-8859-14 LATIN9=iso-8859-15 LATIN10=iso-8859-16 \
     ISO_8859_5=iso-8859-5 ISO_8859_6=iso-8859-6 ISO_8859_7=iso-8859-7 ISO_8859_8=iso-8859-8 KOI8R=koi8-r WIN866=ibm866 \
@@ -78,9 +78,9 @@ impl Encoding {
         }
     }
 
-    /// Whether some rows may already be in UTF-8 and not in this encoding. Such a mix is common in a SQL_ASCII
-    /// database. It can be detected for the Western encodings, because their non-ASCII text is almost never valid
-    /// UTF-8 by chance.
+    /// Whether to check for rows that are in UTF-8 instead of this encoding. A SQL_ASCII database often mixes
+    /// encodings in this way. The check works for the Western encodings, because their non-ASCII text is almost never
+    /// valid UTF-8 by chance.
     fn may_be_mixed(self) -> bool {
         self.is_given && ["LATIN1", "LATIN9", "WIN1252"].contains(&self.name)
     }

@@ -11,12 +11,12 @@ use super::writer::Writer;
 use super::{Dump, Rows, archive, input, plain};
 
 impl Dump {
-    /// Reads the history's rows in advance. `table` is the name of the channel's history table. It is needed only if
-    /// the table does not have the migration tool's default name.
+    /// Reads the rows of the migration history before all other rows. `table` is the name of the channel's history
+    /// table. The name is needed only if it differs from the migration tool's default.
     ///
-    /// A custom archive can be read only once, so its history is read from a second dump, which `again` opens. That
-    /// dump must contain at least the given tables (schema and name). If `again` returns `None`, the history is sent
-    /// at its original position in the dump.
+    /// A custom archive is read as a stream, which cannot be rewound. Its history is therefore read from a second
+    /// dump. `again` receives the schema and name of each history table, and opens a dump that contains at least those
+    /// tables. If `again` returns `None`, the history stays at its original position in the dump.
     pub(super) fn read_history(
         &mut self,
         table: &str,

@@ -80,7 +80,7 @@ fn peek(mut stream: Box<dyn Read + Send>) -> io::Result<(Vec<u8>, Box<dyn Read +
     Ok((head.clone(), Box::new(Cursor::new(head).chain(stream))))
 }
 
-/// Converts UTF-16, which `pg_dump > FILE` writes in Windows PowerShell, to UTF-8.
+/// Converts UTF-16 to UTF-8. In Windows PowerShell, `pg_dump > FILE` produces a UTF-16 file.
 pub(super) struct Utf16 {
     source: Reader,
     decoder: encoding_rs::Decoder,

@@ -70,7 +70,8 @@ impl Dump {
         Dump::detect(Box::new(stream), None, encoding)
     }
 
-    /// Detects the format. If the input can be read a second time, `file` has the same bytes as `stream`.
+    /// Detects the format. `file` is a second handle to the same input as `stream`, or `None` if the input can be read
+    /// only once.
     fn detect(
         stream: Box<dyn Read + Send>,
         file: Option<File>,
@@ -115,7 +116,7 @@ impl Dump {
         self.entries.iter().any(|entry| entry.kind.starts_with("BLOB"))
     }
 
-    /// The roles that the dump's grants mention but the role map lacks. Roles that own a table are left out.
+    /// The roles that appear in the dump's grants but not in the role map. Roles that own a table are left out.
     pub fn unmapped_roles(&self, roles: &RoleMap) -> BTreeSet<String> {
         let grants = self.entries.iter().filter(|entry| entry.kind == "ACL");
         let mut names: BTreeSet<String> =

@@ -5,8 +5,8 @@ use reeve_schema::lexer::Class;
 use super::script::Words;
 use super::toc::Entry;
 
-/// The entry's `COPY` statement in the form that current pg_dump versions write, with every name in quotes. Empty if
-/// the entry has no `COPY` statement.
+/// Returns the entry's `COPY` statement in the form that current versions of pg_dump use, with every name in quotes.
+/// Returns an empty string if the entry has no `COPY` statement.
 pub(super) fn copy(entry: &Entry) -> String {
     if entry.copy.is_empty() {
         return String::new();

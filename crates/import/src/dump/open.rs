@@ -23,7 +23,7 @@ pub enum OpenError {
 
 impl Dump {
     /// Reads the definitions and the migration history. `from` is a path, `-` for standard input, or a `postgresql://`
-    /// URL. For a URL, this runs `pg_dump`, which uses `snapshot` if that is set.
+    /// URL. For a URL, this function runs `pg_dump`. If `snapshot` names an exported snapshot, `pg_dump` uses it.
     pub fn open(
         from: &str,
         snapshot: Option<&str>,

@@ -11,7 +11,8 @@ use super::toc::{DATA, Entry, POST_DATA, PRE_DATA};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, invalid, names};
 
-/// Statements that are left out of the archive. Most only prepare psql's session, or `pg_restore` issues them itself.
+/// Statements that are left out of the archive. Most of them either only configure psql's session, or are issued by
+/// `pg_restore` itself.
 const SKIPPED: &str = "begin|commit|analyze|vacuum|\
     start transaction|reset|set session authorization|set role|set statement_timeout|\
     set lock_timeout|set idle_in_transaction_session_timeout|set transaction_timeout|set check_function_bodies|\
@@ -22,7 +23,8 @@ const OF_A_SERVER: &str = "create role|create user|alter role|alter user|create 
 /// The kinds of entry that come after the rows.
 const AFTER_ROWS: &str = "INDEX|INDEX ATTACH|CONSTRAINT|FK CONSTRAINT|CHECK CONSTRAINT|TRIGGER|RULE|POLICY|ROW SECURITY|\
     STATISTICS|EVENT TRIGGER|MATERIALIZED VIEW DATA";
-/// Maps a statement's first words to its kind of entry. The kind is the same with and without pg_dump's comments.
+/// Maps a statement's first words to its kind of entry. These statements get the same kind whether or not the dump has
+/// pg_dump's `-- Name: ...` comments.
 const KINDS: [(&str, &str); 9] = [
     ("grant|revoke|alter default privileges", "ACL"),
     ("comment on", "COMMENT"),
@@ -69,7 +71,8 @@ struct Converter<'a, 'w> {
     writer: &'a mut Writer<'w>,
     given: Option<Encoding>,
     entries: Vec<Entry>,
-    /// The entry parsed from the latest heading, the `-- Name: ...` comment that pg_dump writes before each definition.
+    /// The entry parsed from the latest heading. A heading is the `-- Name: ...` comment that pg_dump writes before
+    /// each definition.
     heading: Option<Entry>,
     /// The schema of unqualified names. Since 2018, pg_dump empties the search path and qualifies every name.
     schema: Option<String>,

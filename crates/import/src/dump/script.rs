@@ -22,7 +22,8 @@ pub(super) enum Item {
 
 pub(super) struct Script {
     reader: Reader,
-    /// Whether lines end with CR LF, because a program or a transfer converted them. `None` before the first line.
+    /// Whether lines end with CR LF. This happens when a program or a file transfer has converted the line endings.
+    /// `None` until the first line has been read.
     has_crlf: Option<bool>,
     raw: Vec<u8>,
     /// The text that has been read but not yet returned.
@@ -32,8 +33,8 @@ pub(super) struct Script {
     /// The line on which the last item began.
     pub(super) line: u64,
     pub(super) encoding: Encoding,
-    /// The file began with a byte order mark. An editor has then converted the file to Unicode, so its declared
-    /// encoding is ignored.
+    /// Whether the file began with a byte order mark. The mark means that an editor has converted the file to Unicode,
+    /// so the encoding that the dump declares is ignored.
     pub(super) is_unicode: bool,
     pub(super) standard_strings: bool,
 }
@@ -184,7 +185,7 @@ struct Nesting {
     /// The number of open blocks: `BEGIN ATOMIC`, and each `CASE` inside it.
     blocks: usize,
     follows_begin: bool,
-    /// After a dot or `AS`, a column may be called "end" or "case".
+    /// Whether the previous token was a dot or `AS`. In that position, `end` and `case` are column names, not keywords.
     expects_name: bool,
 }
 

@@ -16,7 +16,7 @@ const OFFSET_UNKNOWN: u8 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) id: i64,
-    /// Such as `TABLE` or `TABLE DATA`.
+    /// The kind of entry, such as `TABLE` or `TABLE DATA`.
     pub(super) kind: String,
     pub(super) schema: String,
     pub(super) name: String,
@@ -71,7 +71,7 @@ pub(super) fn read(
     let mut entries = Vec::new();
     for _ in 0..header.entry_count {
         let entry = decode(&header.read_entry(source).map_err(refusal)?, toc.encoding)?;
-        // ENCODING is the first entry.
+        // ENCODING is the first entry, so all other entries are decoded with the encoding that it declares.
         if entry.kind == "ENCODING" {
             toc.encoding = Encoding::choose(entry.definition.split('\'').nth(1), given)?;
         }
@@ -101,8 +101,8 @@ fn decode(raw: &pg_dump::Entry, encoding: Encoding) -> io::Result<Entry> {
     entry.tablespace = text(&raw.tablespace, &place)?;
     entry.owner = text(&raw.owner, &place)?;
     entry.file = text(&raw.file, &place)?;
-    // Since pg_dump 17, this entry lists the OIDs of large objects. Convert it to the statements that earlier versions
-    // wrote.
+    // Since pg_dump 17, a `BLOB METADATA` entry lists the OIDs of large objects. Convert the list to the `lo_create`
+    // statements that earlier versions wrote.
     if entry.kind == "BLOB METADATA" {
         let oids = entry.definition.lines().map(|oid| oid.parse().map_err(|_| damaged()));
         let create = |oid: u32| format!("SELECT pg_catalog.lo_create('{oid}');\n");
@@ -134,7 +134,7 @@ pub(super) fn write(out: &mut dyn Write, entries: &[Entry]) -> io::Result<()> {
     let names_schemas = entries.iter().any(|entry| entry.kind == "SEARCHPATH");
     out.write_all(b"PGDMP")?;
     out.write_all(&[1, WRITTEN_VERSION, 0, 4, 8, CUSTOM_FORMAT])?;
-    // No compression, and 2 January 2000 as the time.
+    // The first number means no compression. The others set the creation time to 2 January 2000.
     for number in [0, 0, 0, 0, 2, 0, 100, 0] {
         put_int(out, number)?;
     }
@@ -160,7 +160,7 @@ pub(super) fn write(out: &mut dyn Write, entries: &[Entry]) -> io::Result<()> {
                 text => put_text(out, text)?,
             }
         }
-        // The default tablespace and access method.
+        // Write -1 (no value) for the tablespace and for the access method, so that the defaults are used.
         put_int(out, -1)?;
         put_int(out, -1)?;
         put_text(out, &entry.owner)?;

@@ -82,7 +82,7 @@ impl<'a> Writer<'a> {
         self.int(0)
     }
 
-    /// Records that a row, counted from 1, is invalid in its encoding.
+    /// Records that a row has bytes that are invalid in `encoding`. `row` is the row's number, starting at 1.
     pub(super) fn refuse(&mut self, table: &str, row: u64, encoding: Encoding) {
         match self.invalid.last_mut().filter(|last| last.table == table) {
             Some(last) => last.count += 1,

@@ -1,4 +1,4 @@
-//! Closes the source to all sessions for the switch, and reopens it.
+//! Closes the source database to all sessions when the import switches to the new tenant. Also reopens the database.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,8 +22,9 @@ const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datal
 const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_setting s, unnest(setconfig) AS setting, \
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
-/// Lists the sessions in the database `$1` that could write. The columns are the pid, the role, whether that role is a
-/// superuser, whether the importing role can see the session's transaction, and whether it may end the session.
+/// Lists the sessions that could write to the database `$1`. The first three columns are the session's pid, its role,
+/// and whether that role is a superuser. The last two say whether the importing role can see the session's
+/// transaction, and whether the importing role may end the session.
 ///
 /// The join on `pg_roles` leaves out autovacuum workers, which have no role. The WAL senders of replication slots are
 /// left out too, so that they keep running and deliver the last changes.
@@ -83,13 +84,15 @@ impl<'a> Closer<'a> {
         Ok(None)
     }
 
-    /// Describes what the import must wait for before it can close the database. `None` if it can close it now.
+    /// Describes what the import must wait for before closing the database. Returns `None` if the database can be
+    /// closed now.
     pub(super) async fn obstacle(&self) -> Result<Option<String>, Error> {
         let mut session = self.session.lock().await;
         obstacle(&mut session, &self.foreign.database).await
     }
 
-    /// Makes the database refuse new sessions, ends its sessions except `own_pids`, and verifies both results.
+    /// Makes the database refuse new sessions, and ends all existing sessions except those in `own_pids`. Then
+    /// verifies that the sessions have ended and that a new login is refused.
     pub(super) async fn close(&self, own_pids: &[i32]) -> Result<(), Error> {
         let (database, name) = (&self.foreign.database, quoted(&self.foreign.database));
         let mut session = self.session.lock().await;
@@ -104,8 +107,8 @@ impl<'a> Closer<'a> {
         );
         sqlx::raw_sql(ours(close)).execute(&mut *session).await?;
 
-        // Wait only for the logins that are already in progress. Later logins will be refused anyway, and clients that
-        // keep reconnecting would make the wait endless.
+        // Wait only for the logins that are already in progress. Later logins will be refused anyway. Waiting for
+        // them too could take forever, because clients may keep reconnecting.
         let (began, mut starting) = (Instant::now(), logging_in(&mut session, database).await?);
         loop {
             let mut others = backends(&mut session, database).await?;

@@ -33,7 +33,7 @@ const ROUNDS_PER_SCHEMA_CHECK: u64 = 5;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
 const SNAPSHOT_ATTEMPTS: u32 = 10;
-/// How long a step after the switch may take, while the source is closed.
+/// The time limit for each step that runs after the switch. The source is closed during these steps.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Whether one of the import's sessions is blocked by a statement that is itself waiting for the session with pid `$2`.
@@ -120,7 +120,8 @@ impl<'a> Run<'a> {
         let history = history.map_err(failed)?;
         self.publish().await?;
         let (start, dump, order) = self.begin_dump(loader).await?;
-        // The session `locks` kept the tables locked until `pg_dump` had its own locks. That session can be closed now.
+        // `locks` is the session that keeps the tables locked until `pg_dump` has locked them itself. `pg_dump` has
+        // done that by this point, so close the session.
         let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
@@ -208,9 +209,10 @@ impl<'a> Run<'a> {
 
     /// Polls for a deadlock, and returns when it finds one.
     ///
-    /// In this deadlock, `pg_dump` waits for a statement such as TRUNCATE, and that statement waits for the session
-    /// `locks`. The import in turn keeps `locks` open until `pg_dump` has its own locks. PostgreSQL does not know
-    /// about this last dependency, so it cannot detect the deadlock.
+    /// `locks` is the session in which the import has locked the tables. In the deadlock, `pg_dump` waits for a
+    /// statement such as TRUNCATE, and that statement waits for `locks`. But the import keeps `locks` open until
+    /// `pg_dump` has locked the tables itself. PostgreSQL does not know that the import is waiting for `pg_dump`, so
+    /// it cannot detect the deadlock.
     async fn deadlock(&self, locks: &mut PgConnection) -> Result<(), FollowError> {
         let pid: i32 =
             sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(locks).await.map_err(refused)?;
@@ -287,8 +289,8 @@ impl<'a> Run<'a> {
             return Err(FollowError::RetainedWal(retained));
         }
         history.check(&mut session).await.map_err(failed)?;
-        // `follow::run` makes the same checks, but only after the dump is loaded. Checking now stops the import early
-        // if it is bound to fail.
+        // `follow::run` makes the same checks, but only after the dump is loaded. Check here too, so that an import
+        // that is bound to fail stops early.
         if self.stage() < Stage::Following && round.is_multiple_of(ROUNDS_PER_SCHEMA_CHECK) {
             slot::check(source, &mut session, lsn).await.map_err(failed)?;
             publication::check(source, &mut session).await.map_err(failed)?;
@@ -297,8 +299,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Fails if the operation is being undone, has been undone or is stuck. The operation reports the reason once it has
-/// ended.
+/// Fails if the operation is being undone, has been undone or is stuck. The reason is available from the operation
+/// once the operation has ended.
 pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError> {
     match operation.state() {
         State::Undoing | State::Undone | State::Stuck => {

@@ -14,12 +14,13 @@ use tokio::time::{sleep, timeout};
 
 use super::copy::{POLL_EVERY, Run, Stage, has_ended};
 
-/// The reason with which an import cancels its own operation.
+/// The reason that an import gives when it cancels its own operation. "Its client" means the program that runs the
+/// import.
 pub const CANCEL_REASON: &str = "its client stopped the import";
 /// How long to wait for the registry to decide whether the operation will be undone.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits the cleanup, so that the command exits even if the source has stopped responding.
+/// The timeout for the cleanup. It lets the command exit even if the source has stopped responding.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const CLEAN_UP: &str = "run `reeve tenant import --from URL --clean-up`";
 

@@ -1,4 +1,4 @@
-//! Why an import cannot follow its source.
+//! The errors of an import with `--follow`, which replicates changes from a live source database.
 
 use std::io;
 use std::time::Duration;

@@ -1,9 +1,13 @@
-//! Imports a live database while it accepts writes. At the switch to the new tenant, the source database is closed.
+//! Imports a live database that keeps accepting writes. When the import switches to the new tenant, it closes the
+//! source database to all sessions.
 //!
 //! ```text
 //! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
 //!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
 //! ```
+//! Once the import has confirmed that the copy is complete, the source is reopened only if the registry undoes the
+//! operation.
+//!
 //! The replication slot is temporary, so PostgreSQL drops it if the import is killed. A killed import therefore cannot
 //! fill the source's disk with WAL, but it also cannot be resumed.
 //!
@@ -40,7 +44,7 @@ use crate::dump::Dump;
 /// The user's options for an import.
 pub struct Options {
     pub slug: String,
-    /// The switch waits for `reeve tenant switch`.
+    /// Whether the import waits for the user to run `reeve tenant switch` before it switches to the new tenant.
     pub is_switch_manual: bool,
     pub max_pause: Option<Duration>,
     pub transaction_wait: Option<Duration>,
@@ -75,7 +79,8 @@ pub trait Caller: Sync {
 
 /// Creates the tenant from a dump, in the same way as an import without `--follow`.
 pub trait Loader {
-    /// Begins to dump the source in an exported snapshot. Also returns the import request for the registry.
+    /// Starts a dump of the source that uses the exported `snapshot`. Returns the dump and the import request for the
+    /// registry.
     fn read(&mut self, snapshot: String) -> Call<'_, (Dump, v1::Import)>;
 
     /// Starts the operation that creates the tenant.

@@ -1,4 +1,5 @@
-//! Checks an import's requirements on the source, and lists the objects that the import will create or alter there.
+//! Checks that the source meets an import's requirements, and lists the objects that the import will create or alter
+//! there.
 //! This module changes nothing.
 
 use std::time::Duration;
@@ -124,7 +125,7 @@ async fn check(foreign: &Foreign, max_pause: Option<Duration>) -> Result<Needs<'
     Ok(Needs { list: needs, plan: Some(plan) })
 }
 
-/// The needs that can be checked in the server's catalogs, and notes for the user.
+/// Checks the requirements that can be verified from the server's catalogs. Also returns notes for the user.
 async fn of_server(
     foreign: &Foreign,
     session: &mut PgConnection,

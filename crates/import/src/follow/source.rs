@@ -17,12 +17,13 @@ use super::url::Address;
 use super::{Caller, FollowError, closing};
 
 const OLDEST_MAJOR: i32 = 13;
-/// A setting that is sent at login to detect a connection pooler. A pooler refuses the setting or does not pass it on.
+/// A setting that the import sends at login to detect a connection pooler. A pooler either refuses the setting or does
+/// not pass it on to the server.
 const MARKER: &str = "reeve.import";
 const PROBE: &str = "SELECT current_setting('server_version_num')::integer / 10000, \
     coalesce(current_setting('reeve.import', true), '') = 'on'";
-/// Takes the import's advisory lock. The lock is released when its session ends, even if the import is killed. So if
-/// the lock is held, an import is running. The two keys spell "reev" and "impo" in ASCII.
+/// Takes the import's advisory lock. PostgreSQL releases the lock when the session ends, even if the import is killed.
+/// The lock is therefore held only while an import is running. The two keys spell "reev" and "impo" in ASCII.
 const LOCK: &str = "SELECT pg_try_advisory_lock(1919247734, 1768779887)";
 const END_OTHERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() \
     AND usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()";
@@ -69,8 +70,9 @@ impl Foreign {
     pub fn leftovers(&self) -> LocalBoxFuture<'_, Result<Vec<String>, FollowError>> {
         Box::pin(async move {
             let names = publication::leftovers(&self.source).await.map_err(failed)?;
-            // A publication is still in use if a slot has the same name. For example, the source may be a tenant that
-            // another Reeve fleet is moving.
+            // If a replication slot has the same name as a publication, the publication is still in use. This
+            // happens, for example, if the source is a tenant of another Reeve installation, and that installation is
+            // moving the tenant.
             let has_slot =
                 "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = ANY ($1))";
             let mut session = self.session.lock().await;
@@ -164,7 +166,8 @@ fn still_running() -> FollowError {
     FollowError::StillRunning { application_name: APPLICATION_NAME }
 }
 
-/// PostgreSQL's own message is safe to show here: the user can read the source anyway.
+/// Returns the error's message. PostgreSQL's message may quote data from the source. It is still safe to show, because
+/// the user can read that data anyway.
 fn text_of(error: &sqlx::Error) -> String {
     match error.as_database_error() {
         Some(refusal) => refusal.message().to_owned(),

@@ -1,4 +1,5 @@
-//! An import's part of the switch. An import cannot pause the source's clients, so closing the source disconnects them.
+//! Implements the switch from the source database to the new tenant. An import cannot pause the source's clients, so
+//! it disconnects them when it closes the source.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
 
-/// How long the registry's permission to close the source stays valid. Activating the tenant needs the registry, so
-/// closing the source is pointless while the registry is unreachable.
+/// The registry's permission to close the source expires after this time, so that the source is not closed while the
+/// registry is unreachable. Without the registry, the tenant could not be activated.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The latest permission, and when the registry gave it.

@@ -1,6 +1,7 @@
 //! The connection to the agent that runs the `receive_changes` step.
 //!
-//! The connection also tunnels a local loopback port to the side database, which is the copy that the import fills.
+//! The connection also carries a tunnel from a local loopback port to the side database. The side database is the new
+//! database into which the import copies the source.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,8 +27,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Connects to the agent. `lsn` is the WAL position of the dump's snapshot. Also returns connection options for
-    /// the side database. They work only while [`Target::serve`] runs.
+    /// Connects to the agent. `lsn` is the WAL position of the dump's snapshot. Returns the `Target` and the options
+    /// for connecting to the side database. Those options work only while [`Target::serve`] runs.
     pub(super) async fn connect(
         caller: &dyn Caller,
         endpoints: Vec<v1::Endpoint>,
@@ -53,7 +54,8 @@ impl Target {
         Ok((Target { tunnel, listener }, options))
     }
 
-    /// Forwards sessions and progress reports. It returns only when the connection has ended.
+    /// Forwards database sessions and progress reports to the agent. Returns only when the connection to the agent has
+    /// ended.
     pub(super) async fn serve(&mut self, mut reports: watch::Receiver<v1::MoveProgress>) -> FollowError {
         let mut sessions = JoinSet::new();
         loop {

@@ -1,7 +1,8 @@
 //! Reads a `postgresql://` URL, the `PG*` environment variables and the password file as libpq does.
 //!
-//! `pg_dump` gets the URL unchanged, and the import's own sessions must reach the same server in the same way.
-//! Parameters that those sessions do not support are refused. No error quotes the URL, because it may hold a password.
+//! `pg_dump` gets the URL unchanged. The import also opens sessions of its own, without libpq, and they must reach the
+//! same server in the same way. A parameter that those sessions do not support is therefore refused. Errors never
+//! quote the URL, because it may hold a password.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use reeve_database::conninfo::{self, ConnInfo};
 use reeve_database::online::source::APPLICATION_NAME;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-/// The parameters that are used, each with the variable that gives its default.
+/// The supported parameters, each with the environment variable that gives its default.
 const USED: [(&str, &str); 11] = [
     ("host", "PGHOST"),
     ("port", "PGPORT"),
@@ -37,7 +38,8 @@ const IGNORED: [&str; 10] = [
     "tcp_user_timeout",
     "target_session_attrs",
 ];
-/// Parameters that are refused, each with its variable. `pg_dump` would obey them, but the import's sessions cannot.
+/// Parameters that are refused, each with its environment variable. `pg_dump` would apply these parameters, but the
+/// import's own sessions do not support them.
 const REFUSED: [(&str, &str); 9] = [
     ("service", "PGSERVICE"),
     ("hostaddr", "PGHOSTADDR"),
@@ -170,7 +172,7 @@ impl Address {
     }
 }
 
-/// Parses the URL, and refuses the parameters that the import's sessions cannot obey.
+/// Parses the URL, and refuses the parameters that the import's sessions do not support.
 fn parameters(url: &str) -> Result<ConnInfo, UrlError> {
     let info = ConnInfo::parse_libpq_url(url).map_err(|error| match error {
         conninfo::Error::Scheme => {

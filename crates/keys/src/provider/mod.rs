@@ -19,15 +19,16 @@ use zeroize::Zeroizing;
 
 use crate::{Error, RootKey, Secret, secret};
 
-/// The timeout of each request to a provider. It is shorter than the five seconds that a Reeve client waits for the
-/// response to a write.
+/// The timeout of each request to a provider. It is shorter than a Reeve client's timeout for a write, which is five
+/// seconds.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const TEXT_BYTES_MAX: usize = 1 << 10;
 const CA_BYTES_MAX: usize = 8 << 10;
 const FILE_AAD: &[u8] = b"key_ring/file";
 
-/// Checks a provider's settings without contacting it. An error names the field.
+/// Checks a provider's settings without contacting the provider. An error holds the invalid field's name and the
+/// reason.
 pub fn validate(provider: &Provider) -> Result<(), (&'static str, String)> {
     let wrong = |field, why: &str| Err((field, why.to_owned()));
     let ca_file = provider.ca_file().unwrap_or_default().to_owned();
@@ -207,8 +208,8 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
     let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
     let pem = match more.and_then(|path| read(&path).ok()) {
-        // With `VAULT_CACERT` available, ignore a failure to read the provider's own CA file. That file exists on the
-        // nodes, but not on an operator's machine.
+        // `VAULT_CACERT` supplied a CA, so ignore a failure to read the CA file from the provider's settings. That
+        // file exists on the nodes, but not on an operator's machine.
         Some(more) => format!("{}\n{more}", own.unwrap_or_default()),
         None => own?,
     };

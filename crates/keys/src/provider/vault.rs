@@ -17,8 +17,8 @@ use super::{Reply, field, is_private, one_line, request, url_of};
 
 /// The maximum number of HTTP requests for one call, including redirects and retries.
 const REQUESTS_MAX: usize = 4;
-/// The delay before a retry after status 412. A Vault performance standby returns that status until it has replicated
-/// a new token.
+/// The delay before a retry after status 412. A performance standby (a read replica of Vault) returns that status
+/// until a new token has been replicated to it.
 const CATCH_UP: Duration = Duration::from_millis(250);
 
 /// The AppRole logins that Vault refused, each with its error. These logins are not retried, because after five

@@ -57,7 +57,7 @@ impl RoundSamples {
         Ok(())
     }
 
-    /// Combines a round's interleaved slices into one sample.
+    /// Combines the short, interleaved measurements of one round into one sample.
     fn sum_up(&mut self, series: &str, interleaved: &RoundSamples) {
         let mean = |samples: &Samples| {
             let all = samples.of(series);
@@ -124,11 +124,11 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Measures Reeve's resolves and their two baselines, etcd's reads and empty calls. The order is etcd's reads,
-/// resolves, empty calls, so that the resolves are close in time to both baselines.
+/// Measures Reeve's resolves against two baselines: reads from etcd, and empty calls to Reeve. The resolves run after
+/// the etcd reads and before the empty calls, so that they are close in time to both baselines.
 ///
-/// Resolves and empty calls alternate in short slices, because they are almost equally fast. On a shared machine, the
-/// variation in speed within five seconds would hide the difference.
+/// Resolves and empty calls are almost equally fast, and a shared machine's speed varies enough within five seconds to
+/// hide the difference. They are therefore measured in short, alternating time slices.
 async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<()> {
     let (load, (slice, count), pids) = (plan.reading(), plan.reading_interleaved(), registry.pids());
     let levels = [
@@ -154,8 +154,9 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
     Ok(())
 }
 
-/// Measures open-loop reads at 70% of each system's throughput. The throughput is measured immediately before, because
-/// a shared machine can slow down by a third within a minute. An older rate could overload the system under test.
+/// Measures open-loop reads at 70% of each system's throughput. The throughput is measured again just before these
+/// reads. A shared machine can slow down by a third within a minute, so a rate based on an older measurement could
+/// overload the system under test.
 async fn read_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,
@@ -176,8 +177,9 @@ async fn read_by_the_clock(
     book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await
 }
 
-/// Measures open-loop writes at 70% of the throughput from earlier in this round. The throughput is not measured again,
-/// because the additional writes would exceed the registry's limit on request ids.
+/// Measures open-loop writes at 70% of the throughput from earlier in this round. The throughput is not measured
+/// again. The registry saves the request id of every write, and the additional writes would exceed its limit on saved
+/// ids.
 async fn write_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,

@@ -155,7 +155,7 @@ fn resident(fleet: &Fleet) -> Result<f64> {
     all.into_iter().max().map(|most| most as f64).context("no node is running")
 }
 
-/// Copies tenants into the first node. The other nodes then join and receive its snapshot.
+/// Adds copies of a tenant to the first node. The other nodes then join and receive the first node's snapshot.
 pub async fn copy(fleet: &mut Fleet, from: usize, to: usize) -> Result<()> {
     tenant_copies::add(fleet, from, to).await?;
     wait_whole(fleet).await?;
@@ -219,8 +219,9 @@ async fn onboard(api: &Api, number: usize) -> Result<Duration> {
     Ok(waited.unwrap_or_default())
 }
 
-/// Measures two resolve rates in alternating slices: over the first `counts[0]` tenants, and over the first
-/// `counts[1]`. Each slice continues with the tenant at which the previous slice of the same measurement stopped.
+/// Measures the resolve rate over the first `counts[0]` tenants, and the rate over the first `counts[1]` tenants. The
+/// two measurements alternate in short time slices. In each slice, a measurement resumes at the tenant where it last
+/// stopped.
 async fn resolves(fleet: &Fleet, plan: &Plan, counts: [usize; 2]) -> Result<[f64; 2]> {
     let claim = |number| v1::Claim { kind: claim::Kind::Domain.into(), key: domain(number) };
     let mut claims: [Vec<v1::Claim>; 2] = counts.map(|count| (0..count).map(claim).collect());
@@ -278,7 +279,7 @@ struct SnapshotStall {
     snapshot_s: f64,
 }
 
-/// Runs the same fixed-rate writes twice: without snapshots, and while every node builds them continuously.
+/// Runs the same fixed-rate writes twice: first without snapshots, then while every node builds snapshots continuously.
 async fn stall(fleet: &Fleet, plan: &Plan, tenants: &[Tenant]) -> Result<SnapshotStall> {
     restart_and_settle(fleet, NEVER).await?;
     let without = writes(fleet, plan, "calm", tenants).await?;
@@ -309,7 +310,7 @@ async fn writes(fleet: &Fleet, plan: &Plan, who: &str, tenants: &[Tenant]) -> Re
     Ok(tally)
 }
 
-/// The total seconds spent writing snapshots, and their number, over all nodes.
+/// Returns the seconds spent writing snapshots and the number of snapshots written, each summed over all nodes.
 async fn snapshots(fleet: &Fleet) -> Result<(f64, f64)> {
     let mut sum = (0.0, 0.0);
     for node in fleet.nodes() {
@@ -376,14 +377,16 @@ async fn change(fleet: &Fleet, who: &str, tenants: &[Tenant], endpoints: Vec<Str
     Ok(())
 }
 
-/// Times a start in which the nodes must replay almost as many log entries as the default settings allow.
+/// Times a restart in which the nodes must replay a long log. The log has almost enough entries to trigger a snapshot
+/// at the default setting.
 async fn cold_start(fleet: &Fleet, tenants: &[Tenant], count: usize) -> Result<Duration> {
     restart_all(fleet, USUAL).await?;
     change(fleet, "before", tenants, fleet.addresses()).await?;
     start_all(fleet, count).await
 }
 
-/// Stops all nodes. Returns the time from starting them until each is ready and serves a linearizable read.
+/// Stops all nodes and starts them again. Returns the time from that start until every node is ready and serves a
+/// linearizable read.
 async fn start_all(fleet: &Fleet, count: usize) -> Result<Duration> {
     for node in fleet.nodes() {
         node.stop().await?;

@@ -20,11 +20,11 @@ use reeve_local::Fleet;
 use reeve_registry::authority::credential;
 use reeve_registry::keys::{KeyProvider, RootKey, open_or_make};
 
-/// The number of requests to make as one principal. It is somewhat below the registry's limit on request ids per
-/// principal.
+/// The number of requests to make as one principal. It is somewhat below the maximum number of request ids that the
+/// registry saves for one principal.
 pub const PER_PRINCIPAL: usize = 90_000;
-/// This many copies get a saved request id. The registry keeps request ids for a day, so these copies look as if they
-/// had been created today.
+/// The maximum number of copies for which a request id is saved. The registry keeps a request id for one day, so these
+/// copies look like tenants that were created today.
 const REMEMBERED_MAX: usize = 100_000;
 /// A dummy password that is as long as a real one.
 const PASSWORD: [u8; 43] = [b'p'; 43];
@@ -39,7 +39,7 @@ pub fn domain(number: usize) -> String {
     format!("{}.example", slug(number))
 }
 
-/// Adds the tenants with these numbers to a fleet's only node, and restarts it.
+/// Stops the only node of the `Fleet`, adds the tenants numbered `from..to`, and starts the node again.
 pub async fn add(fleet: &Fleet, from: usize, to: usize) -> Result<()> {
     let node = fleet.nodes().first().context("no node")?;
     node.stop().await?;

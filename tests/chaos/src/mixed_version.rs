@@ -43,7 +43,7 @@ pub fn old_with_new_spares() -> Builder {
     (4..=3 + SPARES).fold(old(), |builder, id| builder.node_env_of(id, RELEASE, &NEW.to_string()))
 }
 
-/// The cluster according to one node's local state.
+/// Reads the cluster's status from one node's local state, which may be stale.
 pub async fn cluster(node: &Node) -> Result<GetClusterResponse> {
     let level = Some(read_level::Level::Stale(Default::default()));
     let request =
@@ -99,8 +99,8 @@ pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Sends the next version's command until the refusal names `behind`, the node that is not upgraded. Fails if the
-/// command is ever accepted.
+/// Repeats the command that the next version adds, until the registry's refusal names the node that is not upgraded.
+/// `behind` is that node's id. Fails if the command is ever accepted.
 pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
     until("a refusal that names the outdated node", TIMEOUT, async || {

@@ -1,4 +1,4 @@
-//! Injects faults in turn while the register workload runs, then heals the fleet and checks the history.
+//! Injects one fault after another while clients read and write registers. Then heals the fleet and checks the history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,8 +40,8 @@ impl RunHistory {
         self.seen.iter().filter(|event| event.response().is_some()).count()
     }
 
-    /// Fails with a `Violation` if the history is not linearizable, or a response reports a wrong revision or age. A
-    /// history that is too ambiguous to check fails with an ordinary error.
+    /// Fails with a `Violation` if the history is not linearizable, or if a response reports a wrong revision or
+    /// staleness. Fails with an ordinary error if too many outcomes are unknown to check the history.
     pub fn verify(&self) -> Result<()> {
         match check::<Register>(&self.seen) {
             Verdict::Linearizable => {}
@@ -91,7 +91,7 @@ pub async fn play_while(
     story: impl AsyncFnOnce(&mut ChaosFleet, &Registers) -> Result<()>,
 ) -> Result<RunHistory> {
     let played = tell(world, registers, seed, story).await;
-    // If a node was stopped for diverging, report that as the cause of the failure.
+    // If the cluster stopped a node because the node's state diverged, report the divergence as the cause.
     played.map_err(|error| match nodes_agree::strayed(&world.fleet) {
         Some(found) => found.context(format!("{error:#}")),
         None => error,

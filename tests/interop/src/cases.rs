@@ -111,8 +111,8 @@ fn filled_text(text: &str, known: &Map<String, Value>) -> Result<Value> {
     Ok(format!("{before}{value}{after}").into())
 }
 
-/// Compares a client program's result with the case's expectation, and returns the differences. The program lists the
-/// JSON paths that it cannot report in `seen["untold"]`, and those paths are skipped.
+/// Compares a client program's result with the case's expectation, and returns the differences. `seen["untold"]` lists
+/// the JSON paths that the program cannot report. The comparison skips those paths.
 pub fn verify(case: &Case, seen: &Value) -> Vec<String> {
     let expect = &case.expect;
     let mut expected = serde_json::json!({"code": expect.code});

@@ -81,7 +81,7 @@ impl TestFleet {
         self.identities().join(name)
     }
 
-    /// A new client with this identity and network, and an empty cache.
+    /// Creates a client with an empty cache. The client uses the identity `name`, and asks for hosts in `network`.
     pub fn service(&self, name: &str, network: &str) -> Result<Service> {
         let service = Service::builder()
             .nodes(self.fleet.addresses())

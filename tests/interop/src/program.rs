@@ -9,7 +9,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// The time limit of each wait for the program. It is generous, but a wait fails at once if the program exits early.
+/// How long a test waits for the program to print a line or to exit. If the program exits too early, the test fails at
+/// once, without waiting this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// An error message shows this many lines from the end of the program's output.
 const LINES_SHOWN: usize = 12;
@@ -50,7 +51,7 @@ impl Program {
         Ok(&self.output)
     }
 
-    /// Waits until `answer` finds a value in the program's output.
+    /// Calls `answer` with the program's output so far, and again after each new line, until `answer` returns `Some`.
     pub async fn until<T>(&mut self, what: &str, answer: impl Fn(&[Value]) -> Option<T>) -> Result<T> {
         let end = Instant::now() + TIMEOUT;
         loop {

@@ -3,8 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-/// Checks the watch events that a program printed. The program must receive the initial listing once, and then each
-/// later revision in `changes` once. Each new stream must resume after the last revision that the program received.
+/// Checks the watch events that a program printed. The program must receive the initial listing exactly once. It must
+/// then receive, also exactly once, each revision in `changes` that is newer than the listing. Each new stream must
+/// resume after the last revision that the program received.
 pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut stands_at = 0;
     let mut listed = None;

@@ -1,11 +1,11 @@
 //! Detects changes to the registry by comparing its revision, its state hash and the head of each audit log shard.
 //!
-//! Even a command that the state machine refuses is a Raft log entry. It advances the state's clock, and the state
-//! stores its request id. The hash leaves out the clock and the request ids, so a refused command does not count as a
-//! change.
+//! Even a refused command is a Raft log entry, so the state machine advances its clock and stores the command's
+//! request id. The hash leaves out the clock and the request ids, so a refused command does not count as a change.
 //!
-//! The leader and the running agent may make changes of their own during a test, and such changes are allowed. So the
-//! check requires an audit record for each new revision, and reads from that record which actor made the change.
+//! The leader and the running agent are allowed to make changes of their own during a test. To tell those changes from
+//! any others, the check looks up the actor in the audit record of each new revision. A revision without an audit
+//! record fails the check.
 
 use std::collections::BTreeMap;
 

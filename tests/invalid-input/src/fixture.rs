@@ -211,7 +211,7 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let hello: SessionRequest = hello.transcode_to()?;
     let own = Api::connect(&fleet.addresses(), credentials)?;
     let messages = tokio_stream::iter([hello]).chain(tokio_stream::pending());
-    // Keep the session open. The registry stores the facts in the background, and only while the session lasts.
+    // Keep the session open. The registry stores the facts in the background, and stops trying when the session ends.
     let _session = own.agents().session(messages).await?;
     until("the agent's facts", TIMEOUT, async || {
         let request = GetGroupRequest { group: "vn-2".to_owned(), read: None };
@@ -225,7 +225,8 @@ async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
 /// An edit of a schema's `versions.toml`.
 type SchemaMutation = fn(&str) -> String;
 
-/// The channels with an invalid schema folder. Each comes with the edit that makes its folder invalid.
+/// The migration channels whose schema folder is invalid on purpose. Each entry has the channel's name and the edit
+/// that makes the folder invalid.
 pub fn spoilt() -> [(&'static str, SchemaMutation); 4] {
     [
         ("missing", |list| list.replace("number = 2\nname = \"places", "number = 7\nname = \"places")),

@@ -17,9 +17,9 @@ pub enum FieldKind {
     Count(fn(u64) -> bool, Reason),
     /// A SHA-256 hash, or empty.
     Sha256,
-    /// Every value is valid.
+    /// A field in which every value is valid.
     Flag,
-    /// An enum. The flag is true if its zero value is valid.
+    /// An enum. The `bool` is true if the enum's zero value is valid.
     Enum(bool),
     /// A duration or a timestamp. The function takes the seconds and nanoseconds, and returns whether they are valid.
     Length(fn(i64, i32) -> bool),
@@ -27,10 +27,11 @@ pub enum FieldKind {
     Many(usize),
     Labels,
     Settings,
-    /// A nested message. `None` means that it is optional. `Some` holds the field name that the error must report when
-    /// the message is missing.
+    /// A nested message. `None` means that the message is optional. `Some` means that the message is required, and
+    /// holds the field name that the error must report when the message is missing.
     Part(Option<&'static str>),
-    /// The registry ignores this field in the sample.
+    /// A field that the registry does not read when it handles the sample request. No cases are generated for the
+    /// field.
     Unread,
     /// Wraps another kind, and sends only that kind's invalid values. Use this where a valid value could change the
     /// fleet, or give a different outcome than the sample request.

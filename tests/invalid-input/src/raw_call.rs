@@ -33,9 +33,9 @@ pub enum Outcome {
 
 /// Makes a call, and waits for its first response.
 ///
-/// `is_bad` means that a rejection is expected. In an agent's session, this function then skips successful
-/// acknowledgements and waits for the rejection. That is needed because the registry acknowledges a heartbeat first
-/// and validates it afterwards.
+/// Set `is_bad` if the registry is expected to reject the message. In an agent's session, the registry acknowledges a
+/// heartbeat before it validates the heartbeat. With `is_bad`, this function therefore skips successful
+/// acknowledgements and waits for the rejection.
 pub async fn ask(
     channel: &Channel,
     method: &MethodDescriptor,

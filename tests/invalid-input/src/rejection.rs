@@ -32,7 +32,7 @@ pub enum BaselineOutcome {
     Field(&'static str),
     /// The registry acknowledges the agent's message, but the acknowledgement contains an error.
     TurnedAway,
-    /// The sample would change the fleet, so it is sent only with an invalid value in it.
+    /// The unchanged sample would change the fleet, so the tests send the sample only after making one field invalid.
     Changes,
 }
 

@@ -213,7 +213,7 @@ fn read_request(stream: &TcpStream) -> Result<(String, Vec<u8>)> {
     Ok((first.split(' ').nth(1).context("no path")?.to_owned(), body))
 }
 
-/// Answers as Kubernetes' TokenReview API does. Only [`JWT`] is valid.
+/// Imitates the TokenReview API of Kubernetes for one request. The only token that it accepts is [`JWT`].
 fn review_token(mut stream: TcpStream) -> Result<()> {
     let (_, request) = read_request(&stream)?;
     let status = json!({
@@ -274,7 +274,7 @@ impl Kms {
         self.process.post("/", &headers, &body)
     }
 
-    /// Returns the new key's id.
+    /// Creates a KMS key, and returns its id.
     pub fn create_key(&self) -> Result<String> {
         let created = self.call("CreateKey", json!({}))?;
         Ok(created["KeyMetadata"]["KeyId"].as_str().context("no key id")?.to_owned())

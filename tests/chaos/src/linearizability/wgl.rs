@@ -28,7 +28,7 @@ pub struct Contradiction {
     pub key: String,
     /// The longest valid order that was found.
     pub order: Vec<String>,
-    /// The operations that could not follow that order.
+    /// The operations that could have come next in time, but that the search could not append to `order`.
     pub stuck: Vec<String>,
 }
 
@@ -130,8 +130,8 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let node = &self.nodes[at];
             if node.is_answer {
-                // The search has reached the response of an operation that is not placed. No later call may precede
-                // that operation, so backtrack.
+                // The search has reached the response of an operation that is not placed. The remaining calls began
+                // after this response, so none of them can be placed before that operation. Backtrack.
                 if order.len() > longest.len() {
                     longest = order.iter().map(|(call, _)| self.nodes[*call].op).collect();
                 }

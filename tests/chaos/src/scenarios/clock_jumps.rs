@@ -23,8 +23,8 @@ pub async fn play() -> Result<()> {
     ];
     super::on(&mut world, 21, &faults).await?;
     let newest_ms = timestamps_monotonic::verify(&audit_chain_whole::observe(&world.fleet).await?)?;
-    // Check that libfaketime had an effect. All nodes were two hours ahead for a while, and the state machine's clock
-    // never goes back, so it must still be ahead.
+    // Check that libfaketime had an effect. `Fault::Clock` sets all clocks two hours ahead before it moves one node's
+    // clock. The state machine's clock never goes back, so it must still be about two hours ahead.
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     let ahead_ms = newest_ms.saturating_sub(now_ms);
     ensure!(ahead_ms > 1_900 * HOUR_S as u64, "the state machine's clock is only {ahead_ms} ms ahead");

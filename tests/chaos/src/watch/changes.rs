@@ -1,4 +1,5 @@
-//! Makes changes for the watchers: creates, suspends, resumes and deletes tenants, and fences and unfences a group.
+//! Makes changes for the watchers to observe. Creates, suspends, resumes and deletes tenants, and fences and unfences
+//! a group.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,7 +125,8 @@ impl ChangeWorkload {
         let slug = slug(self.made);
         self.made += 1;
         let order = tenants::order(&slug, &format!("{slug}.example"), REGION, "ehr");
-        // Return no revision, because the tenant in the response may already include a later change.
+        // Return no revision. The tenant may have changed again before the response was built, so its `mod_revision`
+        // may not be the revision that created it.
         let answer = self.api.tenants().create_tenant(patiently(order)).await;
         answer.map(|_| None)
     }

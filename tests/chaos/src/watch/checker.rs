@@ -9,8 +9,8 @@ use super::{Change, Stream, StreamMessage};
 /// A stream's progress.
 struct StreamPosition {
     after: u64,
-    /// Every change up to this revision was either delivered, or happened before the stream's starting point. `None`
-    /// until the initial listing of tenants is complete.
+    /// The stream has delivered every change between its starting point and this revision. `None` until the initial
+    /// listing of tenants is complete.
     upto: Option<u64>,
     /// The last revision that was delivered as a change.
     last: u64,
@@ -144,8 +144,8 @@ fn known(streams: &[Stream], truth: &BTreeMap<u64, Change>, acked: &BTreeSet<u64
     }
 }
 
-/// Checks that each listing equals the previous listing plus the changes in between. Skips a pair of listings unless
-/// the streams cover every revision between them, because some changes could otherwise be unknown.
+/// Checks that each listing of tenants equals the previous listing plus the changes in between. Skips a pair of
+/// listings if no stream covers some revision between them, because the change at that revision is unknown.
 fn listings(streams: &[Stream], truth: &BTreeMap<u64, Change>) -> Result<()> {
     let mut all: Vec<(u64, Change, &Stream)> = streams.iter().filter_map(listing).collect();
     all.sort_by_key(|(revision, ..)| *revision);

@@ -1,4 +1,5 @@
-//! Clients that call any node with a deadline: no call may fail, and every write must be readable.
+//! Clients that write a value and read it back, through any node. Every call must succeed within its deadline, and
+//! every read must return the value just written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +20,7 @@ const ONBOARD_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Running clients, each of which writes its own value.
+/// A set of running clients. Each client writes to its own tenant.
 pub struct AvailabilityWorkload {
     working: JoinSet<Result<()>>,
     stop: Arc<AtomicBool>,

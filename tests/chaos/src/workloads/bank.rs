@@ -21,7 +21,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A write needs a timeout, because a connection to a lost host hangs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Counts the accounts whose terms have changed, or whose balance, entries or turnover do not match the transfers.
+/// Counts the wrong accounts. An account is wrong if its `terms` column has changed, or if its balance, entries or
+/// turnover do not match the transfers.
 const WRONG_ACCOUNTS: &str = "SELECT count(*) FILTER (WHERE NOT (balance = received - paid AND balance = entered \
         AND turnover = paid AND terms = repeat(md5(id::text), 200))) || ' of ' || count(*) \
     FROM public.account a, \
@@ -130,7 +131,7 @@ async fn transfer(session: impl PgExecutor<'_>, record: &Mutex<Record>) -> Resul
     let [payer, payee, amount] = [ACCOUNTS, ACCOUNTS, 1_000].map(|most| rand::rng().random_range(1..=most));
     let insert = "INSERT INTO transfer (id, payer, payee, amount) VALUES ($1, $2, $3, $4) RETURNING number";
     let insert = sqlx::query_scalar(insert).bind(&id).bind(payer).bind(payee);
-    // Use `fetch_all`, which waits for the statement to finish. PostgreSQL can return the row before it commits.
+    // PostgreSQL can send the row before the insert commits. Use `fetch_all`, which waits for the statement to finish.
     let inserted: Result<Vec<i64>, _> = insert.bind(amount).fetch_all(session).await;
     let mut record = record.lock();
     if let Err(sqlx::Error::Database(error)) = &inserted {

@@ -48,7 +48,8 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// Opens `connections` connections to one node with `calls` concurrent calls each, and some half-open connections.
+    /// Starts flooding one node. `connections` is the number of connections, and `calls` is the number of concurrent
+    /// calls on each. Also opens the same number of half-open connections, which never send anything.
     pub fn begin(node: &Node, who: &Credentials, connections: usize, calls: usize) -> Result<Flood> {
         let mut flood =
             Flood { tasks: JoinSet::new(), goes_on: Arc::new(AtomicBool::new(true)), counts: Arc::default() };

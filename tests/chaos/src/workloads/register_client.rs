@@ -153,7 +153,7 @@ pub(crate) fn value(tenant: &Tenant) -> OpResult {
     OpResult::Value { value: tenant.display_name.clone(), changed: tenant.mod_revision }
 }
 
-/// An etag ends with the revision of the last change.
+/// Parses the revision of the last change from the end of an etag.
 fn revision(etag: &str) -> u64 {
     let digits = etag.rsplit_once('.').map_or(etag, |(_, digits)| digits);
     digits.parse().unwrap_or_default()

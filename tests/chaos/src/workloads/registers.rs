@@ -75,7 +75,7 @@ impl Registers {
         })
     }
 
-    /// Starts a new history, in which the registers' current values are the initial writes.
+    /// Starts a new history, and records each register's current value as its initial write.
     pub async fn begin(&mut self, fleet: &Fleet) -> Result<()> {
         (self.seen, self.glances, self.began) = (Arc::default(), Arc::default(), Instant::now());
         self.meet(fleet);

@@ -83,14 +83,15 @@ async fn run(service: Fleet, tenant: Selector, record: Arc<Mutex<Record>>) {
     }
 }
 
-/// A write has no timeout, so that it cannot fail just because the machine is slow. It is abandoned when the tenant's
-/// primary changes.
+/// Inserts one row, and returns the server's timeline. The write has no timeout, so that it cannot fail just because
+/// the machine is slow. Instead, the write is abandoned when the tenant's primary changes.
 async fn write(service: &Fleet, tenant: &Selector, id: &str) -> Result<i32> {
     let resolution = service.resolve(tenant).await?;
     let insert = async {
         let pool = service.pool(&resolution, Access::Write).await?;
         let sql = format!("INSERT INTO note (hospital, text) VALUES ('writer', $1) RETURNING {TIMELINE}");
-        // Use `fetch_all`, which waits for the statement to finish. PostgreSQL can return the row before it commits.
+        // PostgreSQL can send the row before the insert commits. Use `fetch_all`, which waits for the statement to
+        // finish.
         let rows: Vec<i32> = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(id).fetch_all(&pool).await?;
         rows.first().copied().context("no row was inserted")
     };

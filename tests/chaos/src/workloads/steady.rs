@@ -17,14 +17,15 @@ use tonic::{Request, Status};
 
 const WRITERS: usize = 4;
 const READERS: usize = 3;
-/// The timeout of one attempt. One attempt outlasts an election, and `TRIES_MAX` attempts outlast a node's restart.
+/// The timeout of one attempt. It is longer than an election takes. `TRIES_MAX` such timeouts together are longer than
+/// a node takes to restart.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 6;
 
 /// The writes acknowledged so far.
 type AckedWrites = Arc<Mutex<BTreeSet<String>>>;
 
-/// Running writers and readers.
+/// A set of running writers and readers.
 pub struct SteadyWorkload {
     acked: AckedWrites,
     is_over: Arc<AtomicBool>,

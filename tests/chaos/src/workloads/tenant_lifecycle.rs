@@ -20,7 +20,8 @@ use tonic::{Code, Request, Status};
 use crate::cluster::{CHANNEL, REGIONS};
 use crate::history::{Call, Fence, Level, Outcome, Recorder, ResolveRecord, TenantAction};
 
-/// The timeout of one attempt. One attempt outlasts an election, and `TRIES_MAX` attempts outlast any injected fault.
+/// The timeout of one attempt. It is longer than an election takes. `TRIES_MAX` such timeouts together are longer than
+/// any injected fault lasts.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 12;
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -34,8 +35,8 @@ pub struct TenantLifecycle<'a> {
 }
 
 impl<'a> TenantLifecycle<'a> {
-    /// The lifecycle of the n-th tenant of the client named `teller`. Tenants are assigned to regions in round-robin
-    /// order.
+    /// Prepares the lifecycle of a client's `n`-th tenant. `teller` is the client's name. Tenants are assigned to
+    /// regions in round-robin order.
     pub fn new(api: &'a Api, recorder: &'a Recorder, teller: &str, n: usize) -> TenantLifecycle<'a> {
         TenantLifecycle { api, recorder, slug: format!("{teller}-{n}"), region: REGIONS[n % REGIONS.len()] }
     }
@@ -44,8 +45,8 @@ impl<'a> TenantLifecycle<'a> {
         domain(&self.slug)
     }
 
-    /// Creates the tenant. Once the request is acknowledged, sends it again and checks that it returns the same
-    /// operation.
+    /// Creates the tenant. Once the request is acknowledged, repeats the request and checks that the registry returns
+    /// the same operation.
     pub async fn create(&self) -> Result<()> {
         let order = tenants::order(&self.slug, &self.domain(), self.region, CHANNEL);
         let send = || async {
@@ -221,7 +222,8 @@ pub async fn ask(
                     resolution.write.iter().map(|host| format!("{}:{}", host.host, host.port)).collect();
                 (answer.freshness.map(|freshness| freshness.revision), hosts, resolution.group)
             }
-            // Record this refusal as a response without hosts. In this workload, only the fence can cause the refusal.
+            // In this workload, a tenant stops serving only while its group is fenced. Record the refusal as a
+            // response without hosts.
             Err(status) if reason(&status) == Some(ErrorReason::TenantNotServing) => {
                 (None, Vec::new(), group.to_owned())
             }
@@ -242,7 +244,8 @@ pub async fn ask(
 }
 
 /// Fences a group, and waits until every node and PostgreSQL enforce the fence. Then unfences the group, waits until
-/// every node returns its hosts again, and checks that a login succeeds. `login` belongs to a tenant in the group.
+/// every node returns the group's hosts again, and checks that a login succeeds. `login` must belong to a tenant in
+/// the group.
 pub async fn fence_for_a_while(
     fleet: &Fleet,
     recorder: &Recorder,

@@ -69,7 +69,8 @@ impl WriteSampler {
         let (name, shared) = (member.name().to_owned(), self.shared.clone());
         self.tasks.spawn(async move {
             loop {
-                // A member that is down or refuses the login accepts no write, which is all that matters here.
+                // Ignore the error, because only accepted writes matter here. The member may be down, or may refuse
+                // the login.
                 sample(&name, &login, &shared).await.ok();
                 tokio::time::sleep(RECONNECT_EVERY).await;
             }

@@ -11,7 +11,8 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     vec![hello(), beat(), report(), findings(), health()]
 }
 
-/// The facts that the registry has stored for this agent. Sending other valid facts would change the registry.
+/// The facts about the test agent's PostgreSQL server, as the registry has stored them. The samples repeat these
+/// facts, because any other valid facts would change the registry's state.
 pub fn known() -> Value {
     json!({
         "endpoints": [{"network": "default", "host": "db2.example", "port": 5432}],
@@ -44,7 +45,8 @@ fn facts(part: &str) -> Fields {
         (path("facts.encryption.*"), ANY),
         (path("facts.replication"), ANY),
         (path("facts.steps.*"), ANY),
-        // These fields are not tested. This agent's group is not external, so the registry refuses every value here.
+        // These fields are not tested. They apply only to an external group, and the test agent's group is not
+        // external, so the registry refuses every value here.
         (path("facts.external.*"), ANY),
     ]
 }
@@ -119,7 +121,8 @@ fn report() -> RpcSpec {
             ("report.schema_version", ANY),
             ("report.schema_checksum", ANY),
             ("report.epoch", ANY),
-            // The registry reads these results only if it is waiting for the step's report.
+            // These fields hold a step's results. The registry reads them only if an operation is waiting for that
+            // step.
             ("report.backup_taken.*", ANY),
             ("report.database_loaded.*", ANY),
             ("report.schema_changed.*", ANY),

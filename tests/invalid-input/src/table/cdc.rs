@@ -31,9 +31,9 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("region", EMPTY_OR_NOT),
                     ("tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),
                     ("tables[]", FieldKind::Text(is_table)),
-                    // The rows of `MaskService` test the same parser.
+                    // `MaskService` uses the same parser for its rules, so the parser is not tested again here.
                     ("mask.*", FieldKind::Unread),
-                    // The rows of `WebhookService` test the same parser.
+                    // `WebhookService` uses the same parser for credentials, and its table rows test that parser.
                     ("credentials.*", FieldKind::Unread),
                 ],
             ]),
@@ -56,7 +56,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                     ("rotate_secret", ANY),
                     ("overlap", FieldKind::Length(is_overlap)),
                     // `tables` is not tested, because it cannot be combined with the sample's `add_tables` and
-                    // `remove_tables`. Those two fields test the same parser.
+                    // `remove_tables`. All three fields use the same parser, which the rows below test.
                     ("tables", FieldKind::Unread),
                     ("tables[]", FieldKind::Unread),
                     ("add_tables", FieldKind::Many(reeve_domain::stream::cdc::TABLES_MAX)),

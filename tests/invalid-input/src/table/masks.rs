@@ -26,8 +26,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             fields: all([common, fields]),
         }
     };
-    // The fields inside a rule are not tested here, because their errors name `rules` and not the exact field. The
-    // unit tests of `convert::mask` cover invalid rules.
+    // The fields inside a rule are not tested here. This suite expects an error to name the exact field, but an error
+    // in a rule names only `rules`. The unit tests of `convert::mask` cover invalid rules.
     let rules = |required| vec![("rules", FieldKind::Part(required)), ("rules.tables.*", ANY)];
     let source = vec![
         ("source", FieldKind::Part(Some("source"))),

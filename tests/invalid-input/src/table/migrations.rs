@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::*;
 
-/// Any line of text counts as valid here. The state machine looks up the tenant and the channel before the version,
-/// and the samples fail at those earlier lookups.
+/// The `version` field. Any line of text counts as valid here, because the version is never looked up. The state
+/// machine first looks up the tenant and the channel, and the sample requests already fail there.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
 const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
@@ -147,10 +147,10 @@ fn waves() -> Fields {
         ("labels{}", FieldKind::Labels),
         ("canary_tenants", FieldKind::Many(256)),
         ("canary_tenants[]", NEVER),
-        // Every count is invalid here, because it cannot be combined with the sample's `canary_tenants`.
+        // The sample sets `canary_tenants`, which cannot be combined with `canary_count`, so every count is invalid.
         ("canary_count", FieldKind::Number(|_| false)),
         ("waves", FieldKind::Many(64)),
-        // A wave with `=` in it is a label selector, so such a text is valid.
+        // A text that contains `=` is a valid wave, because the registry reads it as a label selector.
         ("waves[]", FieldKind::Text(|text| text.contains('='))),
         ("per_instance", FieldKind::Number(|count| count <= 64)),
         ("max_failures", EMPTY_OR_NOT),

@@ -2,9 +2,9 @@
 //!
 //! This crate puts invalid values into the samples. The registry's own tests of dry runs and roles reuse the samples.
 //!
-//! A sample must not change the fleet. So the sample of a write either sets `validateOnly`, or is built to fail as late
-//! as possible, for example on a stale etag or an unknown region. An invalid value must be rejected earlier than that,
-//! so it produces a different error than the sample does.
+//! A sample must not change the fleet. The sample for a write RPC therefore either sets `validateOnly`, or is built to
+//! fail as late as possible, for example on a stale etag or an unknown region. The registry must reject an invalid
+//! value before it reaches that late check, so a test can tell the two errors apart.
 
 pub mod agents;
 mod backups;
@@ -105,8 +105,8 @@ impl RpcSpec {
         self.call.split_once('#').map_or(self.call, |(rpc, _)| rpc)
     }
 
-    /// The paths that this row must cover. An ordinary RPC's row covers all paths. A row of an agent's session covers
-    /// only the paths of its own message type.
+    /// Selects the field paths that this row must cover. An ordinary RPC's row covers all of `paths`. An agent's
+    /// session has one row per message type, and each such row covers only the paths of that message type.
     pub fn own<'a>(&self, paths: &'a [String]) -> Vec<&'a String> {
         let part = self.call.split_once('#').map(|(_, part)| part);
         let is_own = |path: &&String| {
@@ -150,8 +150,8 @@ type Fields = Vec<(&'static str, FieldKind)>;
 /// A text field in which none of the generated texts is valid.
 const NEVER: FieldKind = FieldKind::Text(|_| false);
 const EMPTY_OR_NOT: FieldKind = FieldKind::Text(str::is_empty);
-/// Only invalid request ids are sent. Every RPC gets the same generated texts, so a valid id would be sent more than
-/// once and refused as reused.
+/// A request id. The tests send only invalid ids. They use the same generated texts for every RPC, so they would send
+/// each valid id more than once, and the registry would refuse the id as reused.
 const REQUEST_ID: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 64)));
 const REASON: FieldKind = FieldKind::Text(|text| is_line(text, 500));
 const NOTE: FieldKind = FieldKind::Text(|text| is_line(text, 200));

@@ -74,7 +74,8 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            // These fields are not tested. Segments are signed, so changing a field would only break the signature.
+            // These fields are not tested. The agent signs each audit log segment, so changing a field would
+            // only break the signature.
             // The registry's own tests cover forged segments.
             fields: vec![
                 ("segments.*", ANY),
@@ -307,8 +308,8 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
             ends: BaselineOutcome::Refused(Reason::RegionUnknown),
             fields: vec![
-                // The registry ignores the request id of this call. It could not return the same token to a retry,
-                // because it does not store the token's secret.
+                // The registry ignores the request id of this call. To deduplicate a retry, the registry would have
+                // to return the same token again, but it does not store the token's secret.
                 ("request_id", FieldKind::Unread),
                 ("validate_only", ANY),
                 ("role", FieldKind::Enum(false)),

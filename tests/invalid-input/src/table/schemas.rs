@@ -5,7 +5,7 @@ use serde_json::json;
 
 /// 32 zero bytes in base64. No stored chunk has this hash.
 const HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-/// A hash field to which only values of the wrong length are sent.
+/// A hash field. The tests send only values of the wrong length.
 const BAD_HASH: FieldKind = FieldKind::OnlyBad(&FieldKind::Sha256);
 
 pub(super) fn rpc_specs() -> Vec<RpcSpec> {
@@ -104,8 +104,8 @@ fn migrations(list: &'static str) -> Fields {
     all([vec![(list, ANY)], migration(&format!("{list}[]"), &format!("{list}[0]"))])
 }
 
-/// The fields of the migration at the path `place`, such as `versions[]`. `named` is the same path as errors spell it,
-/// such as `versions[0]`.
+/// The fields of one migration. `place` is the migration's path in this table, such as `versions[]`. `named` is the
+/// form of that path in error messages, such as `versions[0]`.
 fn migration(place: &str, named: &str) -> Fields {
     let path = |name: &str| -> &'static str { Box::leak(format!("{place}.{name}").into_boxed_str()) };
     let file = |file: &str| {

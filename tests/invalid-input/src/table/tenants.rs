@@ -44,8 +44,8 @@ fn lifecycle() -> Vec<RpcSpec> {
                     ("class", FieldKind::Enum(true)),
                     ("claims", FieldKind::Many(63)),
                     ("claims[].kind", FieldKind::Enum(false)),
-                    // These two texts are valid domains: the registry converts to lower case, and IDNA drops a
-                    // zero-width space.
+                    // These two texts are valid domains. The registry converts "ABC" to lower case, and IDNA
+                    // normalization removes the zero-width space.
                     ("claims[].key", FieldKind::Text(|text| text == "ABC" || text == "a\u{200b}b")),
                     ("schema", FieldKind::Part(Some("schema.channel"))),
                     ("schema.channel", NEVER),
@@ -430,8 +430,8 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("limits", limits("limits")),
                 ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
                 ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
-                // Every case keeps `instead_of`. Its values are not the current limits, which makes the call fail.
-                // Without the field, the call would really set the limits.
+                // No test case changes or removes `instead_of`. The call fails because the values in `instead_of`
+                // differ from the current limits. Without the field, the call would really set the limits.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),
                 ("instead_of.per_region", ANY),

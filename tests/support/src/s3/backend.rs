@@ -1,5 +1,5 @@
-//! Implements the S3 operations by delegating to s3s-fs. This module lists multipart uploads itself, because s3s-fs
-//! cannot.
+//! Implements the S3 operations by delegating to the s3s-fs crate. That crate cannot list multipart uploads, so this
+//! module tracks and lists them itself.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ pub enum Fault {
     Cut { after: usize },
     /// The server executes the request, and closes the connection without a response.
     LoseAnswer,
-    /// The server flips one bit in this byte of the response body.
+    /// The server flips one bit of the response body, at the offset `byte`.
     FlipAnswer { byte: usize },
     /// The server sends `after` bytes of the response body, and then closes the connection.
     CutAnswer { after: usize },
@@ -76,7 +76,7 @@ impl Faults {
         Some(rule.fault)
     }
 
-    /// Counts a fault at the moment when it takes effect.
+    /// Counts one injected fault. The server calls this when the fault takes effect.
     pub(crate) fn meet(&self) {
         self.0.lock().met += 1;
     }

@@ -1,4 +1,4 @@
-//! Creates the server's certificate and CA, and holds the client's access keys.
+//! Writes the files for the server's TLS certificate, its CA, and the client's access keys.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

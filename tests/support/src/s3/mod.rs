@@ -88,7 +88,7 @@ impl Server {
         format!("{scheme}://{}", self.address)
     }
 
-    /// The file with the CA of the server's certificate.
+    /// The certificate file of the CA that signed the server's certificate.
     pub fn ca_file(&self) -> PathBuf {
         self.dir.path().join("ca.crt")
     }

@@ -43,7 +43,7 @@ pub(crate) async fn run(listener: TcpListener, tls: Option<TlsAcceptor>, s3: S3S
 async fn connection(stream: TcpStream, tls: Option<TlsAcceptor>, s3: S3Service, faults: Arc<Faults>) {
     let service = service_fn(|request| answer(request, &s3, &faults));
     let builder = http1::Builder::new();
-    // Connection errors are ignored here: the test checks what its client sees.
+    // Ignore connection errors, because the tests check for errors on the client's side.
     match tls {
         None => {
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;

@@ -1,4 +1,4 @@
-//! Restarts each node twice with SIGTERM. No call may fail, and no read may miss an acknowledged write.
+//! Stops each node with SIGTERM and restarts it, twice. No call may fail, and no read may miss an acknowledged write.
 
 use anyhow::Result;
 

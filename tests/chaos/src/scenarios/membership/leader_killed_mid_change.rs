@@ -53,8 +53,8 @@ pub async fn play() -> Result<()> {
 /// Kills the leader once it has begun the membership change `change` for `node`. Then waits for a new leader, and
 /// restarts the old leader.
 ///
-/// Returns the role of `node` as the old leader last saw it. That role is still learner if a promotion was not
-/// committed yet.
+/// Returns the role that the old leader last reported for `node`. If the change is a promotion that was not committed
+/// yet, the role is still `Learner`.
 async fn kill_leader_during(world: &mut ChaosFleet, change: &str, node: u64) -> Result<Option<Role>> {
     let id = world.id(NodeRole::Leader).await?;
     let (leader, hops) = (world.fleet.node(id)?, world.fleet.hops());

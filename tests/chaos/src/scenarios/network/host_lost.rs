@@ -1,6 +1,6 @@
 //! The leader's host vanishes without resetting its TCP connections. Then the same happens to a follower's host.
 //!
-//! Clients that know the other nodes see no failed call, and responses stay linearizable.
+//! No call fails for clients that also have the other nodes' addresses, and responses stay linearizable.
 
 use std::time::Duration;
 

@@ -37,7 +37,8 @@ pub async fn play() -> Result<()> {
         let before = applied(world).await?;
         node.kill9()?;
         goes_on(world, before + FAR).await?;
-        // Any snapshot that the node itself began before it was killed has a lower index than this.
+        // The node may have been writing its own snapshot when it was killed. That snapshot has a lower index than
+        // this value, so `is_coming` does not mistake it for a transfer.
         let before = before + FAR / 2;
         for other in world.others(id) {
             world.fleet.hops().set_between(id, other, ProxyMode::Delay(SLOW));

@@ -1,4 +1,4 @@
-//! Slows down disk flushes. No write may be acknowledged too early.
+//! Slows down disk flushes. No write may be acknowledged before it is durable.
 //!
 //! Each flush takes five seconds, first on the leader and then on a follower. Finally, each flush takes 300 ms on all
 //! nodes.

@@ -38,7 +38,8 @@ pub async fn play() -> Result<()> {
             .await?;
         ensure!(node.exit_code() == Some(FATAL), "the node exited with {:?}", node.exit_code());
         let output = std::fs::read_to_string(node.log())?.split_off(before);
-        // A flush that is already in progress fails with an I/O error. A later flush fails with the read-only error.
+        // A flush that was in progress when the disk turned read-only fails with an I/O error. A later flush fails
+        // with the read-only error.
         let reasons = ["Read-only file system", "Input/output error"];
         ensure!(
             reasons.iter().any(|reason| output.contains(reason)),

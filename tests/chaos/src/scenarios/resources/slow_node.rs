@@ -1,4 +1,4 @@
-//! The leader, then a follower, runs for only a tenth of the time.
+//! Pauses a node repeatedly, so that it runs for only a tenth of the time: first the leader, and then a follower.
 //!
 //! Responses stay correct, requests do not pile up in the slow node's memory, and all nodes reach the same state.
 

@@ -222,8 +222,8 @@ pub async fn ask(
                     resolution.write.iter().map(|host| format!("{}:{}", host.host, host.port)).collect();
                 (answer.freshness.map(|freshness| freshness.revision), hosts, resolution.group)
             }
-            // In this workload, a tenant stops serving only while its group is fenced. Record the refusal as a
-            // response without hosts.
+            // The tenants in `slugs` stop serving only while their group is fenced. Record the refusal as a response
+            // without hosts.
             Err(status) if reason(&status) == Some(ErrorReason::TenantNotServing) => {
                 (None, Vec::new(), group.to_owned())
             }

@@ -75,8 +75,7 @@ fn nodes(csr: &str) -> Vec<RpcSpec> {
             base: json!({}),
             ends: BaselineOutcome::Done,
             // These fields are not tested. The agent signs each audit log segment, so changing a field would
-            // only break the signature.
-            // The registry's own tests cover forged segments.
+            // only break the signature. The registry's own tests cover forged segments.
             fields: vec![
                 ("segments.*", ANY),
                 ("newest_segments.*", ANY),

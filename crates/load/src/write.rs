@@ -1,4 +1,5 @@
-//! Sends audited writes that change nothing: each sets a tenant's display name to its current value.
+//! Sends writes that are recorded in the audit log but change nothing. Each write sets a tenant's display name to its
+//! current value.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ fn change(tenant: v1::Tenant) -> v1::UpdateTenantRequest {
     }
 }
 
-/// The n-th update in round-robin order, with a new request id.
+/// Returns the update at position `number`, with a new request id. After the last update, the positions wrap around.
 pub fn nth(changes: &[v1::UpdateTenantRequest], number: u64) -> v1::UpdateTenantRequest {
     v1::UpdateTenantRequest { request_id: request_id(), ..changes[number as usize % changes.len()].clone() }
 }

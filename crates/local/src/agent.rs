@@ -90,7 +90,7 @@ impl Agent {
         &self.postgres
     }
 
-    /// The path of its configuration file, for running other `reeve-agent` subcommands.
+    /// The path of the agent's configuration file, for running other `reeve-agent` subcommands.
     pub fn config(&self) -> &Path {
         &self.config
     }
@@ -170,7 +170,7 @@ impl Agent {
         self.process.is_running()
     }
 
-    /// The path of its log file.
+    /// The path of the agent's log file.
     pub fn log(&self) -> &Path {
         self.process.log()
     }

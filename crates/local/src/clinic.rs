@@ -24,7 +24,8 @@ pub struct Clinic {
 }
 
 impl Clinic {
-    /// Enrolls the clinic as a service, starts `program` with these additional settings, and waits until it listens.
+    /// Enrolls the clinic as a service, starts `program`, and waits until the clinic listens. `settings` are
+    /// additional environment variables.
     pub async fn start(fleet: &Fleet, program: &Path, settings: &[(&str, &str)]) -> Result<Clinic> {
         ensure!(
             program.is_file(),
@@ -94,7 +95,8 @@ impl Clinic {
     }
 }
 
-/// Enrolls a service, and writes its certificate and key to files.
+/// Enrolls a service, and writes its certificate and key to files. Returns the environment variables that name the
+/// files.
 async fn identity(fleet: &Fleet) -> Result<Vec<(String, String)>> {
     let token = fleet.token(Role::Service, NAME, "", &[]).await?;
     let key = KeyRequest::generate()?;

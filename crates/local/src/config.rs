@@ -116,7 +116,7 @@ pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     merged
 }
 
-/// Adds defaults for a developer's machine, where a node reserves little disk space.
+/// Adds node defaults for a developer's machine. With these defaults, a node reserves little disk space.
 pub(crate) fn for_development(settings: &Table) -> Table {
     let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));
     let mut merged = Table::from_iter([("disk".to_owned(), table(disk))]);

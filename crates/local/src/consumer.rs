@@ -39,7 +39,7 @@ pub struct Received {
     pub last_request: (BTreeMap<String, String>, Vec<u8>),
 }
 
-/// One tenant's rows, as its stream describes them.
+/// One tenant's rows, rebuilt from the events of the tenant's stream.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
     /// The rows, indexed by `schema.table` and then by row key. Rows that have no key are all stored under `null`.
@@ -47,8 +47,8 @@ pub struct Replica {
     /// Whether the replica has received a complete snapshot, and no `gap` event since then.
     pub is_complete: bool,
     /// The tables whose snapshot is being sent again. The events `table_snapshot_begin` and `table_snapshot_end`
-    /// update only this set, never the rows. A consumer written for release 0.2 does not know these events, so the
-    /// rows must come out right without them.
+    /// update only this set, never the rows. This is deliberate: a consumer written for release 0.2 does not know
+    /// these two events, and must still end up with the correct rows.
     pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,
@@ -164,7 +164,7 @@ impl Replica {
         by_key.flatten().cloned().collect()
     }
 
-    /// The events of a kind such as `gap` or `snapshot_begin`.
+    /// The received events of the given kind, such as `gap` or `snapshot_begin`.
     pub fn announced(&self, kind: &str) -> Vec<&Value> {
         self.events.iter().filter(|event| event["event"] == kind).collect()
     }

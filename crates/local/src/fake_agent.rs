@@ -29,8 +29,8 @@ const PORT: u32 = 5432;
 const HANDS_MAX: u32 = 1_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The revision of each signed record received, by subject. Like a real agent, the fake one reports these revisions
-/// when it reconnects, so that the registry does not send the records again.
+/// The revision of each signed record that the agent has received, keyed by the record's subject. Like a real agent,
+/// the fake agent reports these revisions when it reconnects, so that the registry does not send the records again.
 type RecordRevisions = BTreeMap<String, u64>;
 
 /// Creates a region with `count` fake agents, each in its own group. They run until the returned set is dropped.

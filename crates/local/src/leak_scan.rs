@@ -14,15 +14,15 @@ use reeve_client::JoinToken;
 
 /// The length of a 256-bit secret in base64url.
 const SECRET_CHARS: usize = 43;
-/// A secret is expected to have at least this many upper-case letters, and as many lower-case ones. Only one secret in
-/// 50,000 has fewer.
+/// To count as a secret, a string needs at least this many upper-case letters and at least this many lower-case
+/// letters. Only one real secret in 50,000 has fewer.
 const CASE_MIN: usize = 5;
 /// The prefix of every P-256 private key in base64-encoded PKCS #8.
 const KEY: &[u8] = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEH";
 /// MessagePack's `str 8` marker, which precedes a string that has a one-byte length.
 const SHORT_TEXT: u8 = 0xd9;
-/// Files whose names contain one of these are skipped. Such files are meant to hold secrets, or are disk images that
-/// contain such files.
+/// A file is skipped if its name contains one of these strings. Either the file is meant to hold secrets, or it is a
+/// disk image that contains such a file.
 const HOMES: [&str; 4] = [".key", "token", "bootstrap.json", ".ext4"];
 
 /// Searches these files and folders. The root key must be passed in, because it has no recognisable format.
@@ -88,16 +88,17 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
             at += 1024;
             continue;
         }
-        // Search the window backwards for a non-base64 byte, to skip many short words at once.
+        // A secret cannot span a non-base64 byte. Jump past the last such byte in `next`, which skips many short
+        // words at once.
         if let Some(gap) = next.iter().rposition(|byte| !is_letter(*byte)) {
             at += gap + 1;
             continue;
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // Secrets have no padding, so padded base64 is part of a certificate or a SCRAM verifier. A verifier loses
-        // its final padding if it is cut off at the end of a page. To recognise that case, also look for the `=$` or
-        // `=:` that precedes each key in a verifier.
+        // Secrets have no padding, so padded base64 is part of a certificate or a SCRAM verifier. In a database file,
+        // a verifier may be split at a page boundary and so be separated from its final padding. To recognise that
+        // case, also look for the `=$` or `=:` that precedes each key in a verifier.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
         let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn length_prefixed_secret_is_found() {
-        // A credential in protobuf; a list of a password and the number 97 in MessagePack.
+        // The first case is a credential in protobuf. The second is a MessagePack list that holds a password and the
+        // number 97, which is encoded as the letter `a`.
         for (before, behind) in [(&b"\x12"[..], &b"\x18\x01"[..]), (b"\x92\xd9", b"a")] {
             let packed = [before, &[SECRET.len() as u8], SECRET.as_bytes(), behind].concat();
             assert_eq!(find(&packed, None), Some(before.len()));

@@ -12,7 +12,7 @@ use crate::system::os;
 use crate::system::pid_file::PidFile;
 use crate::system::process::Process;
 
-/// A node's process and the ways to reach it.
+/// A registry node's process, its addresses and a client for its API.
 pub struct Node {
     id: u64,
     config: PathBuf,
@@ -72,12 +72,12 @@ impl Node {
         &self.http
     }
 
-    /// The `host:port` of its REST API and console.
+    /// The `host:port` of the node's REST API and console.
     pub fn web(&self) -> &str {
         &self.web
     }
 
-    /// The URL of its REST API and console, over plain HTTP and without a final slash.
+    /// The plain HTTP URL of the node's REST API and console, without a trailing slash.
     pub fn web_url(&self) -> String {
         format!("http://{}", self.web)
     }
@@ -123,7 +123,7 @@ impl Node {
         self.process.start()
     }
 
-    /// Kills it with SIGKILL.
+    /// Kills the node with SIGKILL.
     pub fn kill9(&self) -> Result<()> {
         self.process.kill9()
     }
@@ -133,7 +133,7 @@ impl Node {
         self.process.stop().await
     }
 
-    /// Pauses it with SIGSTOP.
+    /// Pauses the node with SIGSTOP.
     pub fn pause(&self) {
         self.process.pause();
     }
@@ -147,7 +147,7 @@ impl Node {
         self.process.hang_up();
     }
 
-    /// Its configuration file.
+    /// The path of the node's configuration file.
     pub fn config(&self) -> &Path {
         &self.config
     }
@@ -161,12 +161,12 @@ impl Node {
         self.process.is_running()
     }
 
-    /// Its process id, while it runs.
+    /// The node's process id, if the node is running.
     pub fn pid(&self) -> Option<i32> {
         self.process.pid()
     }
 
-    /// The exit code of its last run, if it has exited by itself.
+    /// The exit code of the node's last run, if the node exited by itself.
     pub fn exit_code(&self) -> Option<i32> {
         self.process.exit_code()
     }
@@ -176,7 +176,7 @@ impl Node {
         &self.data_dir
     }
 
-    /// The path of its log file.
+    /// The path of the node's log file.
     pub fn log(&self) -> &Path {
         self.process.log()
     }

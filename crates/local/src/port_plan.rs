@@ -21,7 +21,8 @@ const PORTS_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct PortPlan {
     pub(crate) cluster: String,
     pub(crate) nodes: Vec<NodePorts>,
-    /// Nodes that may be added later. The other nodes' configuration already has their addresses.
+    /// Nodes that may be added later. The addresses of these spares are already in the other nodes' configuration
+    /// files.
     #[serde(default)]
     pub(crate) spares: VecDeque<NodePorts>,
     pub(crate) agents: Vec<AgentPorts>,
@@ -33,12 +34,12 @@ pub(crate) struct NodePorts {
     pub(crate) api: u16,
     pub(crate) peer: u16,
     pub(crate) http: u16,
-    /// The port of the REST API and the console. It is 0 if the plan was saved by a release without those features.
+    /// The port of the REST API and the console. It is 0 if the plan was saved by an older release that had neither.
     #[serde(default)]
     pub(crate) web: u16,
     /// The port of the proxy through which clients reach this node's API.
     pub(crate) client_hop: u16,
-    /// The ports of the proxies from this node to the others.
+    /// The ports of the proxies through which this node reaches the other nodes, keyed by the other node's id.
     pub(crate) peer_hops: BTreeMap<u64, u16>,
 }
 
@@ -53,8 +54,8 @@ pub(crate) struct AgentPorts {
     pub(crate) postgres: u16,
     /// The port of the proxy through which clients reach this agent's PostgreSQL.
     pub(crate) client_hop: u16,
-    /// The port of the proxy through which the other members reach this agent's PostgreSQL. If `None`, they use the
-    /// clients' proxy.
+    /// The port of the proxy through which the other members reach this agent's PostgreSQL. If `None`, the other
+    /// members use the same proxy as the clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication_hop: Option<u16>,
     /// The ports of the proxies from this agent to the nodes.
@@ -142,8 +143,8 @@ impl PortPlan {
         Ok(member)
     }
 
-    /// Allocates free ports for an agent of an external group. No client uses these ports, so they may change on a
-    /// restart and are not saved.
+    /// Allocates free ports for an agent of an external group. The ports are not saved. No client uses them, so it
+    /// does no harm if they change on a restart.
     pub(crate) fn draw_external(&self, name: &str, region: &str, group: &str) -> Result<AgentPorts> {
         let mut free = ports::free(1 + self.nodes.len())?.into_iter();
         let mut next = || free.next().context("ports ran out");
@@ -227,8 +228,8 @@ impl PortPlan {
         Ok(Some(plan))
     }
 
-    /// Allocates the missing web ports. The fleet has not started yet, so the ports that are already in the plan look
-    /// free and must be excluded explicitly.
+    /// Allocates the missing web ports. The ports that are already in the plan must be excluded explicitly. They
+    /// appear to be free, because the fleet has not started yet.
     fn draw_web_ports(&mut self) -> Result<()> {
         let planned = self.ports();
         let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;

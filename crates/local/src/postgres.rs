@@ -42,7 +42,7 @@ impl Postgres {
         Postgres { superuser, ..self }
     }
 
-    /// The port that it listens on, without a proxy.
+    /// The port on which PostgreSQL itself listens. Connections to this port bypass the proxy.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -70,7 +70,7 @@ impl Postgres {
         format!("{user}psql -h {} -p {} -U {} postgres", self.socket_dir.display(), self.port, self.superuser)
     }
 
-    /// The postmaster's process id; `None` while it is down.
+    /// The postmaster's process id, or `None` while PostgreSQL is down.
     pub fn pid(&self) -> Option<i32> {
         postmaster(&self.data_dir).map(|seen| seen.pid)
     }
@@ -85,9 +85,10 @@ impl Postgres {
 
     /// Pauses all of the instance's processes with SIGSTOP. The agent and its guard process keep running.
     pub fn freeze(&self) {
-        // Pause the postmaster first, so that it forks no more children. `host::processes` returns the guard too,
-        // because the data folder is among the guard's arguments. To leave the guard out, pause only the processes
-        // whose working directory is the data folder.
+        // Pause the postmaster first, so that it forks no more children.
+        //
+        // Then pause only the processes whose working directory is the data folder. This filter leaves out the guard,
+        // which `host::processes` also returns because the data folder is one of the guard's arguments.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
         for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {

@@ -18,7 +18,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
-/// A stream that is silent for this long is reopened, possibly on another node.
+/// If a watch stream delivers no message for this long, it is reopened, possibly on another node.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A request to create a tenant with one domain. Its request id makes it safe to retry.

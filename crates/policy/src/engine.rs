@@ -1,7 +1,7 @@
 //! A parsed set of policies, with a cache of its verdicts.
 //!
-//! Callers and tenants are first reduced to the attributes that the rules can distinguish. Most tenants then share a
-//! few cache keys, and Cedar runs once for each key.
+//! A cache key contains only those attributes of the caller and the tenant that can affect a rule's result. Most
+//! tenants therefore share a few cache keys, and Cedar runs once for each key.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -53,7 +53,7 @@ struct KnownSubject {
     is_restricted: Vec<bool>,
 }
 
-/// A resource, reduced to the attributes that the rules can distinguish.
+/// A resource, reduced to the attributes that can affect a rule's result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResourceKey {
     pub(crate) slug: String,
@@ -156,9 +156,9 @@ impl Scope {
     /// Resources with the same key get the same verdicts.
     pub fn key(&self, resource: &Resource) -> ResourceKey {
         let engine = &self.engine;
-        // A label has the form `key=value`, and no other attribute contains a '='. So a label can only equal a string
-        // literal in a rule. The rules therefore cannot distinguish labels that appear in no rule, and `OTHER`
-        // replaces all such labels.
+        // Replace each label that appears in no rule with `OTHER`. This cannot change a verdict, because a rule can
+        // match a label only against a string literal. A label never equals another attribute, because labels have
+        // the form `key=value` and no other attribute contains a '='.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
             if engine.words.contains(&label) { label } else { OTHER.to_owned() }
@@ -176,8 +176,8 @@ impl Scope {
         }
     }
 
-    /// The attributes of [`Scope::key`] as one string. This function runs for each decision, and one write needs about
-    /// ten decisions. To keep that cheap, it allocates only once.
+    /// Returns the attributes of [`Scope::key`] as one string. This function allocates only once, because it runs for
+    /// every decision, and one write request needs about ten decisions.
     fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
         let engine = &self.engine;
         let slug = if engine.tells_slugs_apart || slug.is_empty() { slug } else { OTHER };

@@ -14,7 +14,8 @@ use crate::{ActionSpec, ResourceKey, Subject, Verdict};
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 
-/// Evaluates the rules for an unapproved request. If they forbid it, evaluates them again as if it were approved.
+/// Evaluates the rules for an unapproved request. If the rules forbid the request, they are evaluated again as if it
+/// had been approved. The second result shows whether an approval would help.
 pub(crate) fn verdict(
     rules: &[&Rule],
     subject: &Subject,

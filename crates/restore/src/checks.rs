@@ -71,7 +71,7 @@ pub(crate) async fn read_wal(
 }
 
 /// Lists the WAL segments from shortly before `lsn` to the end of the archive. `files` is the output of `pgbackrest
-/// repo-ls`. Once a newer timeline begins, the remaining segments of older timelines are left out.
+/// repo-ls`. Segments that an older timeline wrote after a newer timeline branched off are left out.
 fn segments_from(files: &str, lsn: u64) -> Vec<String> {
     let mut newest: BTreeMap<u64, Segment> = BTreeMap::new();
     for segment in pgbackrest::segments(files) {

@@ -41,8 +41,8 @@ pub(crate) struct Replayed {
 }
 
 impl Target {
-    /// Runs PostgreSQL until its recovery has ended, and shuts it down. Replaces every configuration file of the
-    /// backup.
+    /// Overwrites the configuration files that were restored from the backup. Then runs PostgreSQL until recovery has
+    /// ended, and shuts it down.
     pub(crate) async fn replay(
         &self,
         bin_dir: &Path,
@@ -74,7 +74,8 @@ impl Target {
             end_lsn: end_lsn.unsigned_abs(),
             databases,
         };
-        // An unlogged sequence created during replay is unreadable until crash recovery resets it from its init fork.
+        // If replay created an unlogged sequence, the sequence is unreadable until crash recovery resets it from its
+        // init fork.
         // So run a checkpoint to flush the init fork to disk. Then crash the server and start it again, to force
         // crash recovery.
         sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;

@@ -19,7 +19,7 @@ use crate::target::Target;
 pub struct Request<'a> {
     /// pgBackRest's configuration for reading the archive.
     pub config: &'a str,
-    /// The folder with PostgreSQL's programs. With `None`, the default folders of Debian and Red Hat are searched.
+    /// The folder with PostgreSQL's programs. If `None`, the default folders of Debian and Red Hat are searched.
     pub bin_dir: Option<&'a Path>,
     /// The time to restore to. With `None`, replay runs to the end of the archive.
     pub time: Option<jiff::Timestamp>,
@@ -41,7 +41,7 @@ pub struct Server {
     pub bin_dir: PathBuf,
     /// Empty if no transaction was replayed.
     pub last_commit: String,
-    /// Replay ended before the archive's newest segment, although no time was given.
+    /// Whether replay ended before the archive's newest segment, although the request had no target time.
     pub is_cut_short: bool,
     pub databases: Vec<String>,
     pub warnings: Vec<String>,
@@ -167,7 +167,8 @@ fn read_info(output: &str) -> Result<Info, Error> {
     Ok(info)
 }
 
-/// The folder with the programs of a major version of PostgreSQL: `given`, or the folder that Debian or Red Hat uses.
+/// Finds the folder with the programs of this major version of PostgreSQL. If `given` is set, only that folder is
+/// checked. Otherwise the default folders of Debian and Red Hat are checked.
 pub fn find_programs(given: Option<&Path>, version: &str) -> Result<PathBuf, Error> {
     let candidates = match given {
         Some(folder) => vec![absolute(folder).map_err(failed)?],

@@ -95,7 +95,7 @@ impl Target {
     }
 }
 
-/// Looks up the user to run as, since PostgreSQL refuses to run as root.
+/// Looks up a user's uid and gid. Rejects root, because PostgreSQL refuses to run as root.
 fn user(name: &str) -> Result<(u32, u32), Error> {
     let users = fs::read_to_string("/etc/passwd").map_err(failed)?;
     let ids = users.lines().find_map(|line| {

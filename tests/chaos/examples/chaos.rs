@@ -1,4 +1,4 @@
-//! Injects random faults for a given time; a failed round prints how to reproduce it.
+//! Runs rounds of random faults for a given time. If a round fails, the program prints the command that reproduces it.
 //!
 //!     make chaos MINUTES=60 SEED=1
 

@@ -41,8 +41,8 @@ pub fn registry() -> Builder {
         [disk]
         reserve_mb = 8
         ballast_mb = 0
-        // A stopping node waits the whole drain timeout for its peers' streams, so keep the timeout short. Client calls
-        // in these tests finish well within it.
+        // Keep the drain timeout short. A stopping node always waits for the full timeout, because its peers keep
+        // their streams open. The timeout is still long enough for the client calls in these tests.
         [runtime]
         drain_ms = 1_000
     };

@@ -50,7 +50,7 @@ pub enum Level {
     Stale,
 }
 
-/// A resolve and its response.
+/// One `Resolve` call and its response.
 #[derive(Clone, Debug)]
 pub struct ResolveRecord {
     pub node: u64,

@@ -15,7 +15,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 pub(super) struct Listener {
     address: SocketAddr,
-    /// If set, this listener accepts connections only while something listens on this port.
+    /// The target's port, if the target is monitored. The proxy then refuses connections while nothing listens on that
+    /// port.
     followed: Option<u16>,
     socket: Socket,
 }
@@ -86,8 +87,11 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Whether something listens on a loopback port. The check binds the port instead of connecting, because a connection
-/// would appear in PostgreSQL's log. Both this check and the server set SO_REUSEADDR. The bind therefore fails only if
-/// the server is listening, and the check cannot keep the server from starting.
+/// would appear in PostgreSQL's log.
+///
+/// Both this check and the server set SO_REUSEADDR, which lets two sockets bind the same port as long as neither is
+/// listening. The bind therefore fails only if the server is listening, and the check cannot keep the server from
+/// starting.
 fn is_taken(port: u16) -> bool {
     bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
 }

@@ -34,7 +34,7 @@ pub enum ProxyMode {
     Cut,
     /// Connections stay open and new ones are accepted, but no byte is forwarded, as if the machine had hung.
     Freeze,
-    /// Every byte arrives this much later.
+    /// Every byte is delayed by the given duration.
     Delay(Duration),
     /// Adds a delay, and limits each connection's bandwidth in each direction.
     Slow {
@@ -86,7 +86,7 @@ impl FaultProxy {
         FaultProxy::open_at(name, (Ipv4Addr::LOCALHOST, port).into(), target).await
     }
 
-    /// Listens on the given address, like a gateway to another network.
+    /// Like [`FaultProxy::open`], but listens on `address`. The proxy can then act as a gateway from another network.
     pub async fn open_at(name: &str, address: SocketAddr, target: u16) -> Result<FaultProxy> {
         FaultProxy::start(name, address, target, false)
     }
@@ -150,7 +150,8 @@ impl FaultProxy {
         self.weather.borrow().mode
     }
 
-    /// Makes all open connections drop their data from now on, without notifying either end. New connections work.
+    /// Makes all open connections drop their data from now on, without notifying either end. New connections are not
+    /// affected.
     pub fn strand(&self) {
         self.weather.send_modify(|weather| weather.stranded += 1);
     }

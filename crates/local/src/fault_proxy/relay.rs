@@ -115,7 +115,8 @@ async fn read(
             return Err(ConnectionLost);
         }
         let count = tokio::select! {
-            // Check for a mode change first, so that a frozen link does not forward a later close.
+            // Check for a mode change first. If the link is frozen and the sender then closes its socket, the other
+            // end must not see the connection close.
             biased;
             changed = weather.changed() => {
                 changed.map_err(|_| ConnectionLost)?;

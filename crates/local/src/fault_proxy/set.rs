@@ -17,7 +17,7 @@ impl FaultProxies {
         self.hops.insert(hop.name().to_owned(), hop);
     }
 
-    /// Removes the proxies of all links to or from `party`, such as a node that has left the fleet.
+    /// Removes the proxies of all links to or from `party`, for example when a node has left the fleet.
     pub(crate) fn drop_around(&mut self, party: &str) {
         self.hops.retain(|_, hop| !leads_around(hop, party));
     }
@@ -32,7 +32,8 @@ impl FaultProxies {
         self.hops.keys().map(String::as_str)
     }
 
-    /// Sets the mode of every link to or from this party, such as `n2`, `client`, `agent vn-1` or `pg vn-1`.
+    /// Sets the mode of every link to or from `party`. A party is one end of a link, such as `n2`, `client`, `agent
+    /// vn-1` or `pg vn-1`.
     pub fn set_around(&self, party: &str, mode: ProxyMode) {
         let around = self.hops.values().filter(|hop| leads_around(hop, party));
         around.for_each(|hop| hop.set(mode));

@@ -19,7 +19,7 @@ pub(super) struct AgentTemplate {
     pub(super) program: PathBuf,
     pub(super) schemas: Vec<(String, PathBuf)>,
     pub(super) settings: Table,
-    /// Environment variables: the agent's name (`None` for all agents), the key and the value.
+    /// Environment variables, as `(agent name, key, value)`. A variable without an agent name applies to all agents.
     pub(super) env: Vec<(Option<String>, String, String)>,
 }
 

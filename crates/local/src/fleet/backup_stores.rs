@@ -24,7 +24,8 @@ impl Fleet {
     pub async fn add_backup_stores(&self, pitr_days: u32) -> Result<()> {
         let regions: BTreeSet<&str> = self.agents.iter().map(|agent| agent.region()).collect();
         for region in regions {
-            // Retry, because a cluster that was just upgraded accepts a store only after its cluster version is raised.
+            // Retry, because the cluster may just have been upgraded. It then refuses a backup store until its
+            // cluster version has been raised.
             until(&format!("a backup store in {region}"), TIMEOUT, async || {
                 self.add_backup_store(region, pitr_days).await.map(Some)
             })

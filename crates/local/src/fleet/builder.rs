@@ -92,7 +92,8 @@ impl Builder {
         self
     }
 
-    /// The regions. Each gets an agent with PostgreSQL, named `<region>-1`. Without regions, only the registry runs.
+    /// The regions. Each region gets an agent named `<region>-1`, which runs PostgreSQL. Without regions, only the
+    /// registry runs.
     pub fn regions<S: Into<String>>(mut self, regions: impl IntoIterator<Item = S>) -> Builder {
         self.regions = regions.into_iter().map(Into::into).collect();
         self
@@ -105,8 +106,8 @@ impl Builder {
     }
 
     /// The number of members in each region's group. The first member and the group are both named `<region>-1`. The
-    /// standbys are `<region>-2` and so on. When an existing fleet is restarted, a smaller group grows to this number,
-    /// but a larger group does not shrink.
+    /// standbys are `<region>-2` and so on. When an existing fleet is restarted, groups with fewer members grow to
+    /// this number. Groups with more members do not shrink.
     pub fn members(mut self, members: usize) -> Builder {
         self.members = members;
         self
@@ -124,7 +125,8 @@ impl Builder {
         self
     }
 
-    /// Keeps the fleet in this folder, which is not removed at the end. An existing fleet there is restarted.
+    /// Keeps the fleet's files in `dir`. The folder is not removed when the fleet stops. If the folder already holds a
+    /// fleet, that fleet is restarted.
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Builder {
         self.dir = Some(dir.into());
         self
@@ -171,7 +173,7 @@ impl Builder {
         self
     }
 
-    /// The programs to run, instead of those in this executable's folder.
+    /// The programs to run. By default, the programs are looked up in the current executable's folder.
     pub fn binaries(mut self, binaries: Binaries) -> Builder {
         self.binaries = Some(binaries);
         self
@@ -188,7 +190,7 @@ impl Builder {
         self
     }
 
-    /// Sets a callback for each startup stage that is reached.
+    /// Sets a callback that is called each time the fleet reaches a startup stage.
     pub fn on_stage(mut self, on_stage: impl Fn(&str, Duration) + Send + Sync + 'static) -> Builder {
         self.on_stage = Box::new(on_stage);
         self
@@ -270,7 +272,7 @@ impl Builder {
             agent_template,
             restart: self.restart,
         };
-        // On failure the fleet is dropped, which stops everything that has started.
+        // If startup fails, `fleet` is dropped, and its `Drop` stops every process that has started.
         match is_new {
             true => fleet.begin(&self).await?,
             false => fleet.come_back(&self).await?,

@@ -16,10 +16,10 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Fleet {
     /// Enrolls and starts an agent for an external server, and waits until the agent is ready. The group's first agent
-    /// creates the group, and later ones are spares.
+    /// creates the group. Agents that are added later are spares.
     ///
-    /// When a fleet is restarted from its folder, these agents are not started, because their server may not be up yet.
-    /// Call this method again to start them.
+    /// Restarting a fleet from its folder does not start the agents of external groups, because the external server
+    /// may not be up yet. Call this method again to start those agents.
     pub async fn add_external_agent(
         &mut self,
         name: &str,
@@ -64,7 +64,7 @@ impl Fleet {
         self.agent(&self.group(group).await?.primary)
     }
 
-    /// A group as the registry describes it.
+    /// Reads a group from the registry.
     pub async fn group(&self, name: &str) -> Result<Group> {
         let request = ListGroupsRequest::default();
         let groups = self.api.groups().list_groups(request).await?.into_inner().groups;

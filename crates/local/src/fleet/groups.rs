@@ -39,8 +39,8 @@ impl Fleet {
         Ok(agent)
     }
 
-    /// Joins a stopped member again with a new token, as an operator would after restoring the registry. The member
-    /// keeps its data.
+    /// Enrolls a stopped member again with a new join token, as an operator would after restoring the registry. The
+    /// member keeps its data.
     pub async fn join_again(&self, member: &str) -> Result<()> {
         let agent = self.agent(member)?;
         agent.join(&self.agent_token(agent).await?).await
@@ -69,7 +69,7 @@ impl Fleet {
     }
 
     /// Waits until every standby of a group is streaming. Also waits until the primary has confirmed a quorum that
-    /// includes all standbys in its own region. Returns the primary's agent.
+    /// includes all standbys in the primary's region. Returns the primary's agent.
     pub async fn wait_replicated(&self, group: &str) -> Result<&Agent> {
         until(&format!("all standbys of {group} to stream"), TIMEOUT, async || {
             let status = self.replication(group).await?;
@@ -90,7 +90,7 @@ impl Fleet {
         .await
     }
 
-    /// Adds members to each group until it has at least `members`, and waits for them.
+    /// Grows each group to at least `members` members, and waits until all standbys are streaming.
     pub(super) async fn grow_groups(&mut self, members: usize) -> Result<()> {
         let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let mut groups = groups.into_inner().groups;
@@ -108,7 +108,8 @@ impl Fleet {
         self.wait_whole().await
     }
 
-    /// Drops the agents that the registry no longer lists in their groups. Their ports and names stay reserved.
+    /// Removes an agent from `self.agents` if the registry no longer lists it as a member of its group. The agent's
+    /// ports and name stay reserved.
     pub(super) async fn drop_removed_members(&mut self) -> Result<()> {
         let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let groups = groups.into_inner().groups;

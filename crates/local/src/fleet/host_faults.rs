@@ -10,7 +10,8 @@ use crate::fault_proxy::ProxyMode;
 use crate::system::host;
 
 impl Fleet {
-    /// Cuts all of a member's links, and kills its agent, guard and PostgreSQL. They stay down.
+    /// Cuts all of a member's links, and kills its agent, guard and PostgreSQL. These processes are not restarted
+    /// automatically.
     pub fn lose_host(&self, member: &str) -> Result<()> {
         let agent = self.agent(member)?;
         agent.process().retire();

@@ -1,4 +1,4 @@
-//! Adds nodes to and removes nodes from a running fleet.
+//! Adds and removes registry nodes while a fleet is running.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::port_plan::NodePorts;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Fleet {
-    /// Whether a spare node is left to add.
+    /// Whether the fleet still has a spare node that can be added.
     pub fn can_grow(&self) -> bool {
         !self.plan.spares.is_empty()
     }

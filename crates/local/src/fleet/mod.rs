@@ -56,7 +56,8 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// A builder whose default is three nodes and one region in a temporary folder.
+    /// Returns a builder. By default, the fleet has three nodes and one region, and keeps its files in a temporary
+    /// folder.
     pub fn builder() -> Builder {
         Builder::new()
     }
@@ -88,7 +89,7 @@ impl Fleet {
         &self.nodes
     }
 
-    /// A node by its number, from 1.
+    /// The node with this id. Ids start at 1.
     pub fn node(&self, id: u64) -> Result<&Node> {
         let found = self.nodes.iter().find(|node| node.id() == id);
         found.map(Arc::as_ref).with_context(|| format!("there is no node {id}"))
@@ -134,8 +135,8 @@ impl Fleet {
         IdentityFiles::admin(&self.dir)
     }
 
-    /// Waits until there is a running leader, and returns it. If the running nodes report different leaders, the
-    /// report with the highest term counts.
+    /// Waits until there is a running leader, and returns it. If the running nodes report different leaders, this
+    /// function uses the report with the highest term.
     pub async fn leader(&self) -> Result<&Node> {
         match until("a leader", LEADER_TIMEOUT, async || self.leader_now().await).await {
             Ok(id) => self.node(id),
@@ -208,8 +209,8 @@ impl Fleet {
         Ok(JoinToken::parse(&answer.token)?)
     }
 
-    /// Enrolls a new identity with this role, using a join token as a real client does. An empty scope means the whole
-    /// fleet.
+    /// Enrolls a new identity with this role, using a join token as a real client does. If `scope` is empty, the
+    /// identity is not limited to particular tenants.
     pub async fn enroll(&self, role: Role, name: &str, scope: &[&str]) -> Result<Credentials> {
         let token = self.token(role, name, "", scope).await?;
         let key = KeyRequest::generate()?;
@@ -217,13 +218,15 @@ impl Fleet {
         Ok(enrolled.identity.credentials)
     }
 
-    /// A client for a new service identity. A non-empty scope limits it to those tenants.
+    /// Enrolls a new service identity, and returns a client that uses it. If `scope` is not empty, the identity is
+    /// limited to the tenants in `scope`.
     pub async fn service_client(&self, name: &str, scope: &[&str]) -> Result<reeve_client::Fleet> {
         let credentials = self.enroll(Role::Service, name, scope).await?;
         Ok(reeve_client::Fleet::builder().nodes(self.addresses()).credentials(credentials).build()?)
     }
 
-    /// Stops all processes gracefully. A fleet with a persistent folder can be restarted from it.
+    /// Stops all processes gracefully. If the fleet was built with [`Builder::dir`], it can be restarted from that
+    /// folder.
     pub async fn shutdown(mut self) -> Result<()> {
         self.retire();
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {

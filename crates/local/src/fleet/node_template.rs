@@ -12,16 +12,17 @@ use crate::node::{Node, NodeSpec};
 use crate::port_plan::{NodePorts, PortPlan, local};
 use crate::system::pid_file::PidFile;
 
-/// The variable for the setting `backup.automatic`.
+/// The environment variable for the setting `backup.automatic`.
 pub(super) const AUTOMATIC_BACKUPS: &str = "REEVE_REGISTRY_BACKUP__AUTOMATIC";
 
 /// The settings that all nodes of a fleet share. The fleet keeps them so that it can add nodes later.
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
-    /// False if the program may be from an older release, which does not know the settings in `env_of`.
+    /// False if the program may be from an older release. `env_of` then omits its default variables, because an older
+    /// release does not know those settings.
     pub(super) serves_web: bool,
-    /// Environment variables: the node's id (`None` for all nodes), the key and the value.
+    /// Environment variables, as `(node id, key, value)`. A variable without a node id applies to all nodes.
     pub(super) env: Vec<(Option<u64>, String, String)>,
 }
 
@@ -80,10 +81,11 @@ impl NodeTemplate {
 
     /// A node's environment variables. Later entries override earlier ones.
     ///
-    /// The web listener is configured through variables because the configuration file may have no `[web]` settings.
-    /// That is the case if an earlier release created the fleet.
+    /// The web listener is configured through variables, because the configuration file has no `[web]` settings if an
+    /// earlier release created the fleet.
     ///
-    /// Automatic registry backups are off unless the builder turns them on, because tests inspect and damage stores.
+    /// Automatic registry backups are off unless the builder turns them on. They would write to the backup stores,
+    /// which tests inspect and deliberately damage.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
         let defaults = [
             (AUTOMATIC_BACKUPS.to_owned(), "false".to_owned()),

@@ -20,7 +20,8 @@ use crate::poll::until;
 use crate::port_plan::PortPlan;
 
 pub(super) const ADMIN: &str = "admin";
-/// Far longer than any stage needs on a loaded machine. If a program dies, the wait ends before this timeout.
+/// The timeout of each startup stage. It is far longer than any stage needs, even on a busy machine. If a program
+/// dies, the wait ends before this timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Builder {

@@ -16,8 +16,8 @@ pub(super) struct Files {
     pub(super) key: PathBuf,
 }
 
-/// Writes the CA's certificate and the server's certificate and key. Existing files are kept if they have at least half
-/// of their lifetime left.
+/// Writes the CA's certificate and the server's certificate and key. Existing files are kept if the server's
+/// certificate has at least half of its lifetime left.
 pub(super) fn ensure(dir: &Path) -> Result<Files> {
     let files = Files { chain: dir.join("server.crt"), key: dir.join("server.key") };
     let written = dir.join(CA_FILE).metadata().and_then(|about| about.modified());

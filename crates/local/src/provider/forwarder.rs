@@ -27,7 +27,7 @@ use super::{HOST, certificate, kept_port};
 /// PostgreSQL's SSLRequest and GSSENCRequest messages: the length 8, then the code 80877103 or 80877104.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
-/// The delay after a failed `accept`, such as for lack of file descriptors.
+/// The delay after `accept` fails, for example because the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running proxy on 127.0.0.1. Dropping it closes the listener and all connections.

@@ -1,4 +1,4 @@
-//! Creates, starts and stops one PostgreSQL instance of a provider, with PostgreSQL's own programs.
+//! Creates, starts and stops one PostgreSQL instance of the simulated cloud provider, using PostgreSQL's own programs.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,8 +12,8 @@ use crate::postgres::{Postgres, owner_command};
 use crate::system::os;
 
 const MAJORS: std::ops::RangeInclusive<u32> = 15..=18;
-/// The file with the provider's settings. They do not go into `postgresql.auto.conf`, because `ALTER SYSTEM` writes
-/// that file.
+/// The file with the provider's settings. These settings are kept out of `postgresql.auto.conf`, because `ALTER
+/// SYSTEM` rewrites that file.
 const SETTINGS_FILE: &str = "provider.conf";
 
 pub(super) struct Instance {

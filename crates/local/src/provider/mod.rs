@@ -23,14 +23,14 @@ use crate::system::{os, ports};
 pub const ACCOUNT: &str = "admin";
 /// The provider's own superuser, which logs in only over the socket.
 pub const SUPERUSER: &str = "provider";
-/// The name of another application's login role, and also of its database. PUBLIC may connect to that database, which
-/// has a table `invoice`.
+/// The name of both the login role and the database of another application. The database has a table `invoice`, and
+/// PUBLIC may connect to the database.
 pub const FOREIGN: &str = "billing";
 pub const FOREIGN_PASSWORD: &str = "billing-password";
 
 const HOST: &str = "127.0.0.1";
-/// The length of the account's password. It equals the length of Reeve's own passwords, so that the scan for leaked
-/// secrets recognises this password too.
+/// The length of the account's password. The scan for leaked secrets recognises passwords by their length, so this
+/// password is as long as Reeve's own passwords.
 const PASSWORD_CHARS: usize = 43;
 
 /// Lists the server-wide objects, such as roles and databases, one per line.
@@ -85,7 +85,8 @@ pub struct Options {
     pub settings: Vec<String>,
     /// The folder with PostgreSQL's programs. Default: `REEVE_TEST_PG_BIN`, or else the newest installed version.
     pub bin_dir: Option<PathBuf>,
-    /// Keeps the server in this folder. An existing server there is restarted. Default: a temporary folder.
+    /// The folder for the server's files. If the folder already holds a server, that server is restarted. Default: a
+    /// temporary folder.
     pub dir: Option<PathBuf>,
 }
 
@@ -278,7 +279,7 @@ fn make_dir(kept: Option<&Path>) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Returns the port saved in this file if it is still free. Otherwise it allocates and saves a new one.
+/// Returns the port that is saved in `file`, if that port is still free. Otherwise allocates a new port and saves it.
 fn kept_port(file: &Path) -> Result<u16> {
     let kept = fs::read_to_string(file).ok();
     let kept = kept.and_then(|text| text.trim().parse::<u16>().ok());

@@ -1,7 +1,7 @@
 //! Finds the workspace's programs, and builds them first when the caller is a test.
 //!
-//! Cargo builds only the programs of the package under test, so a test of another package would otherwise run whatever
-//! an earlier build left in the target folder.
+//! Cargo builds only the programs of the package under test. Without the extra build, a test that starts another
+//! package's program would run whatever version an earlier build left in the target folder.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-/// The programs a fleet is made of.
+/// The programs that a fleet runs.
 #[derive(Clone, Debug)]
 pub struct Binaries {
     pub registry: PathBuf,
@@ -73,8 +73,8 @@ impl Build {
         if bin_dir.is_some() || !profile_dir.join(".cargo-lock").exists() {
             return None;
         }
-        // Include an example in the targets. Cargo then enables the same features as for tests, so it can reuse the
-        // crates that it compiled for the tests.
+        // Include an example in the targets. Like tests, examples use dev-dependencies, so cargo enables the same
+        // features as for tests. Cargo can then reuse the crates that it compiled for the tests.
         let mut args = vec!["--workspace", "--bin=reeve-registry", "--bin=reeve-agent", "--example=clinic"];
         // Do not rebuild `reeve` for the CLI's own tests. Cargo has just built it, and another test may be starting it.
         if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
@@ -182,7 +182,8 @@ mod tests {
         let output_in_run = |run_id| {
             build.run_once(run_id).unwrap();
             let mut server = Command::new(build.profile_dir.join("server"));
-            // `make coverage` instruments this program too. Redirect its counters to keep them out of the report.
+            // `make coverage` instruments this program too. Write the program's coverage data to the temporary
+            // folder, to keep that data out of the coverage report.
             server.env("LLVM_PROFILE_FILE", dir.path().join("server.profraw"));
             String::from_utf8(server.output().unwrap().stdout).unwrap()
         };

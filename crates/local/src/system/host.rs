@@ -23,7 +23,7 @@ pub(crate) fn processes(dir: &Path) -> Vec<ProcessIdentity> {
     pids.filter(|pid| belongs_to(*pid, dir) == Some(true)).filter_map(ProcessIdentity::of).collect()
 }
 
-/// Stops all of a host's processes with SIGSTOP, including those that are forked meanwhile.
+/// Pauses all of a host's processes with SIGSTOP, including processes that are forked while this function runs.
 pub(crate) fn freeze(dir: &Path) -> Vec<ProcessIdentity> {
     let mut frozen = Vec::new();
     loop {

@@ -33,7 +33,7 @@ pub(crate) fn ensure_reachable(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A process id with its start time, because the id alone may be reused.
+/// Identifies a process by its id and its start time. The id alone is not enough, because ids are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessIdentity {
     pub(crate) pid: i32,

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Serialize, Deserialize)]
 struct PidRecord {
     owner: ProcessIdentity,
-    /// The fleet's folder, which is removed at the end if it is temporary.
+    /// The fleet's folder. If the folder is temporary, it is removed after the fleet's processes have been stopped.
     dir: PathBuf,
     is_temporary: bool,
     processes: BTreeMap<String, ProcessIdentity>,
@@ -35,7 +35,7 @@ struct PidRecord {
     postgres: Vec<PathBuf>,
 }
 
-/// This fleet's file.
+/// The file in which one fleet records its child processes.
 pub(crate) struct PidFile {
     path: PathBuf,
     page: Mutex<PidRecord>,
@@ -78,7 +78,7 @@ impl PidFile {
         let mut page = self.page.lock();
         page.is_temporary &= !is_kept;
         page.end();
-        // If the removal fails, the file lists only dead processes, and the next cleanup removes it.
+        // A failure is harmless. The file lists only dead processes, and a later cleanup removes it.
         fs::remove_file(&self.path).ok();
     }
 
@@ -117,7 +117,7 @@ impl PidRecord {
             }
         }
         for dir in hosts() {
-            // Kill the remaining processes: guards, running clones and orphaned backends.
+            // Kill the remaining processes: guards, orphaned backends, and tools such as `pg_basebackup`.
             host::kill(dir);
         }
         self.processes.clear();

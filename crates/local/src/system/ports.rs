@@ -13,8 +13,8 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 
-/// This range is below the kernel's ephemeral ports. An outgoing connection therefore cannot take the port of a killed
-/// process before that process restarts.
+/// This range is below the ephemeral ports that the kernel assigns to outgoing connections. While a killed process is
+/// down, no outgoing connection can therefore take its port.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 48;
 

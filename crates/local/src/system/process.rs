@@ -167,7 +167,7 @@ impl Process {
         state.ended.and_then(|status| status.code())
     }
 
-    /// Kills it with SIGKILL, and waits until it is gone.
+    /// Kills the process with SIGKILL, and waits until it has exited.
     pub(crate) fn kill9(&self) -> Result<()> {
         let mut state = self.state.lock();
         if let Some(mut child) = state.child.take() {
@@ -199,7 +199,7 @@ impl Process {
         Ok(())
     }
 
-    /// Pauses it with SIGSTOP, to simulate a hung machine.
+    /// Pauses the process with SIGSTOP, to simulate a hung machine.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
     }
@@ -223,7 +223,7 @@ impl Process {
     }
 
     /// The last lines of the process's log. A backtrace or verbose logging can push a panic message out of those
-    /// lines. In that case, the panic message is added in front.
+    /// lines. In that case, the panic message is prepended to the result.
     pub(crate) fn tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use reeve_local::{Fleet, ProxyMode, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long links are cut; long enough for every connection to be reset.
+/// How long the links stay cut. This is long enough for every connection to be reset.
 const BREAK: Duration = Duration::from_millis(50);
 
 pub async fn rotate(fleet: &Fleet) -> Result<()> {

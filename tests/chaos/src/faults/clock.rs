@@ -16,9 +16,9 @@ const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const LIBRARY_ARM: &str = "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1";
 const NODES_MAX: u64 = 3 + SPARES;
 pub const HOUR_S: i64 = 3_600;
-/// libfaketime rereads its file once a second.
+/// How long a new clock offset needs to take effect. libfaketime rereads the offset file once a second.
 pub const CLOCK_RELOAD_DELAY: Duration = Duration::from_millis(1_100);
-/// How long links are cut; long enough for every connection to be reset.
+/// How long the links stay cut. This is long enough for every connection to be reset.
 const BREAK: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

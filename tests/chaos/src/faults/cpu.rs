@@ -14,8 +14,8 @@ impl CpuLoad {
     pub fn start(processes: usize) -> Result<CpuLoad> {
         let mut load = CpuLoad(Vec::new());
         for _ in 0..processes {
-            // Give each loop its own session. Linux's autogroups would give all loops in one session a single CPU
-            // share.
+            // Give each loop its own session. Linux's autogroups divide the CPU equally among sessions, so loops that
+            // shared a session would together get only one share.
             let mut command = Command::new("setsid");
             command.args(["sh", "-c", SPIN, &std::process::id().to_string()]);
             load.0.push(command.spawn()?);

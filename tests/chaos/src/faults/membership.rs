@@ -1,10 +1,11 @@
-//! Adds one node and removes another under load.
+//! Replaces a node while the cluster is under load.
 
 use anyhow::Result;
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// Adds a node, and removes another once the new one is a voter. Returns false if no spare node is left.
+/// Adds a node and waits until it is a voter. Then removes the node that `who` selects. Returns false if no spare node
+/// is left.
 pub async fn replace(world: &mut ChaosFleet, who: NodeRole) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);

@@ -19,7 +19,7 @@ use anyhow::Result;
 use crate::chaos_fleet::ChaosFleet;
 use crate::chaos_fleet::NodeRole::{self, Follower, Leader};
 
-/// A fault of the registry. `inject` ends it before returning.
+/// A fault that affects the registry. `inject` ends the fault before it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill(node::kill::KillTarget),

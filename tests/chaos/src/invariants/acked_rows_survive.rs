@@ -8,13 +8,14 @@ use reeve_local::Postgres;
 use crate::violation::Violation;
 use crate::workloads::row_writers::AckedRow;
 
-/// The ids of the writers' rows on one member.
+/// Reads from one member the ids of the rows that the test's writers inserted.
 pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<String>> {
     let ids = member.ask(database, "SELECT text FROM note WHERE hospital = 'writer'").await?;
     Ok(ids.lines().map(str::to_owned).collect())
 }
 
-/// Checks that every row in `acked` is in `present`. Read `present` from the primary after the rows were acknowledged.
+/// Checks that every row in `acked` is in `present`. The caller must read `present` from the primary, after the rows
+/// were acknowledged.
 pub fn verify(acked: &[AckedRow], present: &BTreeSet<String>) -> Result<()> {
     ensure!(!acked.is_empty(), "no row was acknowledged");
     let lost: Vec<&AckedRow> = acked.iter().filter(|row| !present.contains(&row.id)).collect();

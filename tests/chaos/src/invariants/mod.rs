@@ -1,5 +1,5 @@
 //! The invariants, one per file. A file defines the data to observe, the check on that data, and the mutants that the
-//! check must detect.
+//! check must detect. A mutant is a deliberate corruption of the observed data.
 
 pub mod acked_commands_survive;
 pub mod acked_rows_survive;

@@ -147,7 +147,7 @@ pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "no cross-tenant login was attempted");
     for tried in &seen.tries {
         // `REFUSED` is also expected from an instance in another region. The role does not exist there, but
-        // `pg_hba.conf` rejects the login first.
+        // `pg_hba.conf` rejects the login before PostgreSQL checks the role's password.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
         ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);
     }

@@ -75,7 +75,7 @@ pub async fn observe(fleet: &Fleet) -> Result<Observation> {
     })
 }
 
-/// Lists the tenant ids that have a database or a role in an instance.
+/// Lists the ids of the tenants that have a database or a role in a PostgreSQL instance.
 const THINGS: &str = "SELECT DISTINCT substr(name, 1, 14) FROM (
     SELECT datname::text AS name FROM pg_database UNION ALL SELECT rolname::text FROM pg_roles
 ) AS named WHERE name ~ '^t_[0-9a-f]{12}'";

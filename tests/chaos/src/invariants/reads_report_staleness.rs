@@ -23,7 +23,8 @@ pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
             ensure!(glance.is_flagged, "a read of unknown age is not flagged: {glance:?}");
             continue;
         };
-        // The response must be at least as recent as the request's time minus the reported age.
+        // Subtract the reported age from the time of the request. The response must include every write that was
+        // acknowledged before the resulting time.
         let speaks_of = glance.asked_ns.saturating_sub(age_ns);
         let known = acked.partition_point(|(at, _)| *at < speaks_of);
         let least = known.checked_sub(1).map_or(0, |last| acked[last].1);

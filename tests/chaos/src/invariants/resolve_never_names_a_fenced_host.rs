@@ -1,5 +1,5 @@
-//! No resolve returns a host that is fenced at the response's revision. A linearizable resolve never returns a host
-//! that is fenced for the whole duration of the call.
+//! A `Resolve` call never returns a host that is fenced at the response's revision. In addition, a linearizable call
+//! never returns a host that is fenced for the whole duration of the call.
 
 use anyhow::{Result, ensure};
 
@@ -73,7 +73,8 @@ fn is_within(at: u64, from: u64, to: Option<u64>) -> bool {
 mod tests {
     use super::*;
 
-    /// Resolves before, during and after one fence, on nodes with different lags.
+    /// A valid history with `Resolve` calls before, during and after one fence. Some responses lag behind the latest
+    /// revision.
     fn honest() -> History {
         let answer = |level, requested_at, revision, hosts: &[&str]| ResolveRecord {
             node: 1,

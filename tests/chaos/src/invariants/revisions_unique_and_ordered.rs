@@ -1,4 +1,5 @@
-//! Acknowledged changes have distinct revisions, and a change requested later has a larger one.
+//! Acknowledged changes have distinct revisions. If one change is acknowledged before a second change is requested,
+//! the second change has the larger revision.
 
 use std::collections::BTreeMap;
 

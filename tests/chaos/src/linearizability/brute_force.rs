@@ -2,7 +2,7 @@
 
 use super::{Completion, EventOf, Model};
 
-/// Whether some order of one key's operations explains their responses.
+/// Whether one key's operations can be put in a sequential order in which the model allows every recorded response.
 pub fn is_linearizable<M: Model>(events: &[EventOf<M>]) -> bool {
     let open: Vec<_> = events.iter().filter(|event| !matches!(event.answer, Completion::Failed)).collect();
     some_order::<M>(&M::State::default(), &open)

@@ -20,7 +20,7 @@ pub struct RegisterState {
 pub enum Op {
     Read,
     Write(String),
-    /// Writes only if the last change was at this revision.
+    /// Writes `value` only if the register last changed at revision `changed`.
     CompareAndSet {
         changed: u64,
         value: String,
@@ -41,7 +41,7 @@ pub enum OpResult {
 }
 
 impl RegisterState {
-    /// The result of a read if the last change was at this revision.
+    /// The result that a read would return if the register had last changed at revision `changed`.
     fn read_at(&self, changed: u64) -> OpResult {
         OpResult::Value { value: self.value.clone(), changed }
     }

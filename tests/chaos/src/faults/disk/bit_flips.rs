@@ -19,7 +19,8 @@ use crate::chaos_fleet::ChaosFleet;
 use crate::invariants::audit_chain_whole;
 use crate::mixed_version::{NEW, RELEASE};
 
-/// The node that bootstrapped the cluster. It is never damaged, because `join` would not recognize its folder.
+/// The node that bootstrapped the cluster. This fault never picks that node. `come_back` expects `join` to refuse a
+/// folder that was used before, but `join` would not recognize this node's folder as used.
 const FOUNDER: u64 = 1;
 
 /// Damages one node. Does nothing and returns false if no spare node is left, because the damaged node may need a
@@ -32,7 +33,8 @@ pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     world.fleet.wait_whole().await?;
     let others = world.others(FOUNDER);
     let id = *others.choose(&mut world.chance).context("there is no node to damage")?;
-    // Take exactly one value from the shared generator, so that later faults do not depend on the number of files.
+    // Seed a separate random generator for choosing the file and the bit. This takes exactly one value from the
+    // shared generator, so later faults do not depend on how many files the node has.
     let mut chance = StdRng::seed_from_u64(world.chance.random());
     let node = world.fleet.node(id)?;
     node.stop().await?;
@@ -66,7 +68,7 @@ fn flip_any(folder: &Path, chance: &mut StdRng) -> Result<PathBuf> {
     Ok(file.clone())
 }
 
-/// Every file below a folder that contains a non-zero byte.
+/// Lists the files below `folder`, except files that are empty or contain only zeros.
 fn written(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -122,7 +124,8 @@ async fn come_back(world: &mut ChaosFleet, damaged: u64) -> Result<u64> {
     Ok(next)
 }
 
-/// Runs `rejoin` and returns its output. It uses the token that the refused `join` left unused.
+/// Runs `rejoin` and returns its output. `rejoin` gets the token that was created for `join`. That token is still
+/// unused, because `join` refused the folder.
 async fn rejoin(node: &Node) -> Result<String> {
     let mut command = tokio::process::Command::new(registry_program()?);
     command

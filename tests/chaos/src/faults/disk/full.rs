@@ -12,8 +12,8 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 /// The size of a node's disk. It is large enough for the data that a test writes.
 const NODE_MEGABYTES: u32 = 48;
-/// The free space on a nearly full disk. It is less than the node's reserve, which is an eighth of the disk, but lets
-/// the node keep writing for a while.
+/// The free space on a nearly full disk. It is less than the node's disk space reserve, which is an eighth of the
+/// disk. It is still enough for the node to keep writing for a while.
 pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
 
@@ -79,7 +79,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Unmount lazily, because a node may still be using it.
+        // Unmount lazily, because a node may still be using the disk.
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.at)) {
             eprintln!("{} stays mounted: {error:#}", Path::display(&self.at));
         }
@@ -99,7 +99,7 @@ fn move_folder<D>(dir: &Path, make: impl FnOnce(PathBuf) -> Result<D>) -> Result
     std::fs::create_dir(&at)?;
     let disk = make(at.clone())?;
     run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(&at))?;
-    // Flush the copy, because the node had flushed the original data.
+    // Flush the copy, so that it is as durable as the original data, which the node had flushed.
     run(Command::new("sync").arg("--file-system").arg(&at))?;
     std::fs::remove_dir_all(aside)?;
     Ok(disk)

@@ -44,7 +44,7 @@ impl LoopDisk {
         Ok(LoopDisk { at, image })
     }
 
-    /// Makes every later write fail, including those through open files.
+    /// Makes every later write fail, including writes to files that are already open.
     pub fn abort(&self) -> Result<()> {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.at))
     }
@@ -65,7 +65,7 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // Unmount lazily, because a node may still be using it.
+        // Unmount lazily, because a node may still be using the disk.
         if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.at)) {
             eprintln!("{} stays mounted: {error:#}", self.at.display());
         }

@@ -18,7 +18,7 @@ pub struct SlowDisks {
 impl SlowDisks {
     pub fn compile(delay: Duration) -> Result<SlowDisks> {
         let disks = SlowDisks { folder: tempfile::tempdir()? };
-        // PostgreSQL may run as another user.
+        // Let all users read the folder, because PostgreSQL loads the library and may run as another user.
         fs::set_permissions(disks.folder.path(), Permissions::from_mode(0o755))?;
         let source = disks.folder.path().join("slow_flush.c");
         fs::write(&source, include_str!("slow_flush.c"))?;

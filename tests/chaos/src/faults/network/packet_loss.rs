@@ -111,7 +111,8 @@ impl Drop for PacketLoss {
     }
 }
 
-/// Returns the proxy port of each link for which `is_meant` accepts the name of either end.
+/// Returns the proxy ports of the selected links. A link is selected if `is_meant` returns true for the name of either
+/// of its ends.
 fn ports(fleet: &Fleet, is_meant: impl Fn(&str) -> bool) -> Result<BTreeSet<u16>> {
     let mut ports = BTreeSet::new();
     for name in fleet.hops().names() {

@@ -1,4 +1,4 @@
-//! Exhausts a node's file descriptors: open ones keep working, but no file or socket can be opened.
+//! Exhausts a node's file descriptors. The node can still use its open files and sockets, but cannot open new ones.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// The exit status of a node that ran out of disk space or file descriptors. Such a node may be restarted.
 const TEMPORARY_FAILURE: i32 = 75;
 
-/// Returns whether the node exited and was restarted. A node exits if it must open a file to change its Raft log.
+/// Returns whether the node exited and was restarted. The node exits if, during the fault, a change to its Raft log
+/// requires opening a file.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use reeve_local::Node;
 
-/// The root of memory cgroups in cgroup v1. `SECOND` is the root in v2.
+/// `FIRST` is the root folder of memory cgroups in cgroup v1, and `SECOND` is the root folder in cgroup v2.
 const FIRST: &str = "/sys/fs/cgroup/memory";
 const SECOND: &str = "/sys/fs/cgroup";
 /// How much more memory the node may use. A cgroup counts only the memory that a process allocates after joining it.

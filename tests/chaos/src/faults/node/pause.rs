@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
-/// Three election timeouts of the LAN profile.
+/// The shortest pause. It lasts three election timeouts of the LAN profile.
 const LONG_MIN: Duration = Duration::from_millis(1_200);
 
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {

@@ -7,7 +7,8 @@ use anyhow::Result;
 use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const RUNS: Duration = Duration::from_millis(5);
-/// The length of each pause. It is below the other nodes' timeouts, so the node seems slow and not dead.
+/// The length of each pause. It is shorter than the other nodes' timeouts, so they see the node as slow rather than
+/// dead.
 const STANDS: Duration = Duration::from_millis(45);
 
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<()> {

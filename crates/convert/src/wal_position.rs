@@ -2,10 +2,11 @@
 //! example because the machine was reverted to a snapshot. A `Finding` is the proof: the primary's position, and a
 //! later position that the primary had already reached.
 
-use reeve_domain::State;
+use reeve_domain::backup::wal_archive::Generation;
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::Lsn;
 use reeve_domain::group::reverted::{self, Choice, Finding, Report, Source, WalPosition};
+use reeve_domain::{Epoch, State};
 use reeve_proto::v1;
 use reeve_proto::v1::sync_wal_position_response::{Choice as WireChoice, FromHere};
 
@@ -14,11 +15,14 @@ use crate::wal_archive::archive_ref;
 /// Converts a report. If the report has a finding, the request contains the finding's position instead of the report's
 /// position.
 pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
+    let later = report.finding.and_then(|finding| finding.later_archive);
     v1::SyncWalPositionRequest {
         position: Some(position(report.finding.map_or(report.position, |finding| finding.position))),
         behind: report.finding.map(|finding| position(finding.seen)),
         behind_archive: report.finding.is_some_and(|finding| finding.source == Source::Archive),
         persist: report.persist,
+        later_archive_epoch: later.map_or(0, |later| later.epoch.0),
+        later_archive_wal_key: later.map_or(0, |later| later.wal_key),
     }
 }
 
@@ -27,7 +31,10 @@ pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
     let position = wire.position.map(position_from_wire).unwrap_or_default();
     let source = if wire.behind_archive { Source::Archive } else { Source::Registry };
     let seen = wire.behind.map(position_from_wire).filter(|seen| position.is_behind(seen));
-    Report { position, finding: seen.map(|seen| Finding { position, seen, source }), persist: wire.persist }
+    let (epoch, wal_key) = (wire.later_archive_epoch, wire.later_archive_wal_key);
+    let later_archive = (epoch > 0 || wal_key > 0).then_some(Generation { epoch: Epoch(epoch), wal_key });
+    let finding = seen.map(|seen| Finding { position, seen, source, later_archive });
+    Report { position, finding, persist: wire.persist }
 }
 
 /// The response to a report from the group's primary.
@@ -62,7 +69,9 @@ mod tests {
         for (seen, source, is_kept) in
             [(9, Source::Archive, true), (9, Source::Registry, true), (5, Source::Registry, false)]
         {
-            let finding = Some(Finding { position: at(5), seen: at(seen), source });
+            let later_archive =
+                (source == Source::Archive).then_some(Generation { epoch: Epoch(3), wal_key: 1 });
+            let finding = Some(Finding { position: at(5), seen: at(seen), source, later_archive });
             let report = Report { position: at(5), finding, persist: true };
             let expected = Report { finding: finding.filter(|_| is_kept), ..report };
             assert_eq!(report_from_wire(&request(&report)), expected);

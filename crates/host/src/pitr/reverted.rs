@@ -1,21 +1,24 @@
 //! Uses the WAL archive to detect and repair a server whose data has reverted to an older state. This module pauses
 //! archiving, finds the archive's end, and replays the archive.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, io};
 
 use reeve_database::Error;
 use reeve_database::progress::Progress;
+use reeve_domain::backup::wal_archive::{Generation, later_generation};
 use reeve_domain::group::replication::Lsn;
 use reeve_domain::group::reverted::WalPosition;
 use reeve_proto::v1::{PointInTime, WalArchiveRef};
 use reeve_storage::backup::clock;
-use reeve_storage::backup::wal::SEGMENT_BYTES;
+use reeve_storage::backup::pgbackrest::{CONFIG_FILE, segments};
+use reeve_storage::backup::wal::{SEGMENT_BYTES, Segment};
 use tracing::{info, warn};
 
 use super::pgbackrest::PgBackRest;
 use super::replace::{replace_data_dir, start_replaced};
-use super::{Pitr, scratch, unsupported, wal};
+use super::{Pitr, archive_error, scratch, unsupported, wal};
 use crate::config_files::archive_command::{HOLD_FILE, folder};
 use crate::handle::Host;
 
@@ -46,17 +49,50 @@ fn hold_file(host: &Host) -> PathBuf {
     folder(host.installation()).join(HOLD_FILE)
 }
 
-/// The end of the newest segment in the archive that this server writes. `None` if there is no such segment.
-pub(crate) async fn archived_end(host: &Host, system_identifier: u64) -> Result<Option<WalPosition>, Error> {
+/// The end of the newest segment in the archive that this server writes, or in any later archive of this server in the
+/// same store. Also returns the newest of those later archives. `None` if there is no segment.
+pub(crate) async fn archived_end(
+    host: &Host,
+    system_identifier: u64,
+) -> Result<Option<(WalPosition, Option<Generation>)>, Error> {
     if !wal::is_on_for(host, system_identifier) {
         return Ok(None);
     }
-    let newest = PgBackRest::from_disk(host).newest_segment().await?;
-    Ok(newest.map(|segment| WalPosition {
-        system_identifier,
-        timeline: segment.timeline,
-        lsn: Lsn((segment.number + 1) * SEGMENT_BYTES),
+    let pgbackrest = PgBackRest::from_disk(host);
+    let later = later_archives(&pgbackrest).await?;
+    let own = match pgbackrest.newest_segment().await {
+        Ok(own) => own,
+        Err(error) if later.is_empty() => return Err(error),
+        // The server's own archive may have expired since the snapshot.
+        Err(_) => None,
+    };
+    let newest = later.values().copied().chain(own).max();
+    Ok(newest.map(|segment| {
+        let lsn = Lsn((segment.number + 1) * SEGMENT_BYTES);
+        (
+            WalPosition { system_identifier, timeline: segment.timeline, lsn },
+            later.keys().next_back().copied(),
+        )
     }))
+}
+
+/// The newest segment of each archive that this server began after the archive that it now writes. Such an archive
+/// exists only if the server went back in time. File names are not encrypted, so the listing needs no passphrase.
+async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, Segment>, Error> {
+    let config = fs::read_to_string(pgbackrest.folder.join(CONFIG_FILE))?;
+    let path = config.lines().find_map(|line| line.strip_prefix("repo1-path=")?.rsplit_once('/'));
+    let (root, own) = path.ok_or_else(|| archive_error("pgBackRest's configuration names no repository"))?;
+    let root = format!("--repo1-path={root}");
+    let folders = pgbackrest.run(&["repo-ls", &root]).await?;
+    let mut later = BTreeMap::new();
+    for folder in folders.lines() {
+        let Some(generation) = later_generation(own, folder) else {
+            continue;
+        };
+        let files = pgbackrest.run(&["repo-ls", &root, "--recurse", &format!("{folder}/archive")]).await?;
+        later.extend(segments(&files).max().map(|segment| (generation, segment)));
+    }
+    Ok(later)
 }
 
 impl Pitr {

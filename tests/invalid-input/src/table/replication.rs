@@ -56,7 +56,14 @@ pub(super) fn specs() -> Vec<RpcSpec> {
             who: Caller::Agent,
             base: json!({}),
             ends: BaselineOutcome::Done,
-            fields: vec![("position.*", ANY), ("behind.*", ANY), ("behind_archive", ANY), ("persist", ANY)],
+            fields: vec![
+                ("position.*", ANY),
+                ("behind.*", ANY),
+                ("behind_archive", ANY),
+                ("persist", ANY),
+                ("later_archive_epoch", ANY),
+                ("later_archive_wal_key", ANY),
+            ],
         },
         RpcSpec {
             call: "AgentService/GetAdmission",

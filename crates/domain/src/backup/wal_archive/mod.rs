@@ -52,6 +52,14 @@ fn is_first_key(wal_key: &u64) -> bool {
     *wal_key == 0
 }
 
+/// Orders the archives of one server in one store. A later archive has a higher generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Generation {
+    pub epoch: Epoch,
+    pub wal_key: u64,
+}
+
 /// One archive, as its group's primary last reported it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -113,6 +121,10 @@ pub enum News {
 }
 
 impl ArchiveRef {
+    pub(crate) fn generation(&self) -> Generation {
+        Generation { epoch: self.epoch, wal_key: self.wal_key }
+    }
+
     /// The archive's folder below `instances/` in the store.
     pub fn folder(&self) -> String {
         let name = format!("{}.{}.{}", self.group, self.system_identifier, self.epoch.0);
@@ -127,6 +139,20 @@ impl ArchiveRef {
 pub fn wal_key_of(folder: &str) -> u64 {
     let last = folder.rsplit('.').next().and_then(|last| last.split_once('-'));
     last.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)
+}
+
+/// If `folder` holds a later archive of the same group and server as the folder `own`, returns that archive's
+/// generation.
+pub fn later_generation(own: &str, folder: &str) -> Option<Generation> {
+    let ((own_server, own), (server, generation)) = (split_folder(own)?, split_folder(folder)?);
+    (server == own_server && generation > own).then_some(generation)
+}
+
+/// Splits a folder's name into `GROUP.SYSTEM_IDENTIFIER` and the generation.
+fn split_folder(folder: &str) -> Option<(&str, Generation)> {
+    let (server, last) = folder.rsplit_once('.')?;
+    let (epoch, wal_key) = last.split_once('-').unwrap_or((last, "0"));
+    Some((server, Generation { epoch: Epoch(epoch.parse().ok()?), wal_key: wal_key.parse().ok()? }))
 }
 
 /// The purpose string that is used to derive an archive's passphrase from the WAL key. `folder` names the archive.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::order::{Order, Requested};
 use super::Group;
 use super::replication::{Lsn, Observation, Transition};
-use crate::backup::wal_archive::ArchiveRef;
+use crate::backup::wal_archive::{ArchiveRef, Generation};
 use crate::ids::Epoch;
 use crate::machine::state::State;
 use crate::values::Name;
@@ -55,6 +55,10 @@ pub struct Finding {
     /// The higher position that the server had already reached.
     pub seen: WalPosition,
     pub source: Source,
+    /// The server's newest archive in the store, if that archive is later than the one that the server writes. A
+    /// registry that went back in time together with the server does not know this archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_archive: Option<Generation>,
 }
 
 /// The place that recorded the higher position, `Finding::seen`.
@@ -119,6 +123,16 @@ impl WalPosition {
     /// Whether `other` is a later position of the same server.
     pub fn is_behind(&self, other: &WalPosition) -> bool {
         self.system_identifier == other.system_identifier && self < other
+    }
+}
+
+impl Finding {
+    /// Combines two findings about one server. The result has the later position and the later archive.
+    #[must_use]
+    pub fn merge(self, other: Finding) -> Finding {
+        let later_archive = self.later_archive.max(other.later_archive);
+        let newest = if self.seen < other.seen { other } else { self };
+        Finding { later_archive, ..newest }
     }
 }
 
@@ -231,7 +245,7 @@ pub fn found_in_election(
     let seen = marks(state, group, remembered).max().filter(|seen| *lsn < seen.lsn)?;
     let timeline = reports.reports.get(candidate).map_or(seen.timeline, |report| report.timeline);
     let position = WalPosition { timeline, lsn: *lsn, ..seen };
-    let finding = Finding { position, seen, source: Source::Registry };
+    let finding = Finding { position, seen, source: Source::Registry, later_archive: None };
     Some(Order::Found { group: group.name.clone(), member: candidate.clone(), finding })
 }
 

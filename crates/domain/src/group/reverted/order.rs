@@ -4,10 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Choice, Finding, Mark, RESOURCE_PREFIX, Record, Resumed, needs_election};
-use crate::backup::wal_archive;
+use crate::backup::wal_archive::{self, ArchiveRef};
 use crate::cluster::version::RELEASE_0_4;
-use crate::group::primary_opening;
 use crate::group::replication::{Cause, Election, Transition};
+use crate::group::{Group, primary_opening};
 use crate::ids::Stamp;
 use crate::machine::command::{Description, Effect, Requirement, on_fleet};
 use crate::machine::operation;
@@ -118,22 +118,13 @@ fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Re
             );
             return Err(Refusal::field("resume_reverted", why));
         }
-        Requested::Replay => {
-            let newest =
-                archives.iter().rfind(|one| one.at.system_identifier == finding.seen.system_identifier);
-            let Some(archive) = newest.filter(|one| !one.ranges().is_empty()) else {
-                let why = format!(
-                    "group {name} has no WAL archive with a base backup, so it can only go on from here"
-                );
-                return Err(Refusal::field("resume_reverted", why));
-            };
-            Choice::Replay(archive.at.clone())
-        }
+        Requested::Replay => Choice::Replay(archive_to_replay(state, &group, &finding)?),
     };
     if known.choice.as_ref() == Some(&choice) {
         return Ok(Change::none());
     }
-    group.epoch = archives.iter().map(|archive| archive.at.epoch).fold(group.epoch, Ord::max);
+    let in_store = finding.later_archive.map(|later| later.epoch);
+    group.epoch = archives.iter().map(|archive| archive.at.epoch).chain(in_store).fold(group.epoch, Ord::max);
     let revision = state.revision.next();
     match state.replication.get_mut(name).filter(|_| is_election) {
         Some(replication) => {
@@ -150,6 +141,30 @@ fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Re
     });
     state.groups.insert(name.clone(), group);
     Ok(touch(state, name))
+}
+
+/// The server's newest archive. That is either the newest archive that the registry knows, or a later archive that the
+/// agent has found in the store.
+fn archive_to_replay(state: &State, group: &Group, finding: &Finding) -> Result<ArchiveRef, Refusal> {
+    let (name, server) = (&group.name, finding.seen.system_identifier);
+    let known = wal_archive::of(state, name).iter().rfind(|one| one.at.system_identifier == server);
+    let unknown = finding.later_archive.filter(|later| known.is_none_or(|one| one.at.generation() < *later));
+    let (archive, why) = match unknown {
+        Some(later) => (
+            wal_archive::wanted(state, group, server)
+                .filter(|wanted| later.wal_key <= wanted.wal_key)
+                .map(|wanted| ArchiveRef { epoch: later.epoch, wal_key: later.wal_key, ..wanted }),
+            format!(
+                "the registry lacks the store or the WAL key of the newest WAL archive of group {name}; recover \
+                 everything with `reeve recover`, or go on from here"
+            ),
+        ),
+        None => (
+            known.filter(|one| !one.ranges().is_empty()).map(|one| one.at.clone()),
+            format!("group {name} has no WAL archive with a base backup, so it can only go on from here"),
+        ),
+    };
+    archive.ok_or_else(|| Refusal::field("resume_reverted", why))
 }
 
 fn record(state: &State, group: &Name) -> Record {

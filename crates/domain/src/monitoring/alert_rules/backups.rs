@@ -160,8 +160,13 @@ pub(crate) fn of_wal_archives(state: &State, now: Stamp) -> Vec<(Kind, &Name, St
             found.push((Kind::WalSegmentMissing, &group.name, detail));
         }
         if let Some(archive) = newest.filter(|archive| archive.bases.needs_replacement()) {
-            let label = archive.bases.damaged.last().map_or("", String::as_str);
-            let detail = format!("{label} cannot be read from store {}", store.name);
+            let damaged = &archive.bases.damaged;
+            let labels: Vec<&str> = damaged.iter().rev().take(3).map(String::as_str).collect();
+            let more = match damaged.len() - labels.len() {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            let detail = format!("{}{more} cannot be read from store {}", labels.join(", "), store.name);
             found.push((Kind::BaseBackupDamaged, &group.name, detail));
         }
     }

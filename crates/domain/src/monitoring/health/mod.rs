@@ -199,6 +199,13 @@ fn serving(state: &State, tenant: &Tenant) -> Condition {
         Status::Active if resolution.is_switching() => {
             tell(Grade::Good, "it is switching to another group; clients hold new transactions".to_owned())
         }
+        Status::Active if state.is_reverted(&tenant.placement.group) => {
+            let group = &tenant.placement.group;
+            tell(
+                Grade::Bad,
+                format!("the primary of group {group} went back in time; see `reeve group get {group}`"),
+            )
+        }
         Status::Active if resolution.is_changing_primary() => {
             tell(Grade::Bad, format!("group {} is changing its primary", resolution.group))
         }

@@ -1,6 +1,6 @@
 //! Tests how the registry notices a primary that went back in time, and how an operator resumes it.
 
-use reeve_domain::backup::wal_archive;
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Generation};
 use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::{Lsn, Observation, Transition};
@@ -20,7 +20,7 @@ fn at(timeline: u32, lsn: u64) -> WalPosition {
 }
 
 fn finding() -> Finding {
-    Finding { position: at(1, 100), seen: at(1, 900), source: Source::Archive }
+    Finding { position: at(1, 100), seen: at(1, 900), source: Source::Archive, later_archive: None }
 }
 
 pub fn found() -> Command {
@@ -115,6 +115,49 @@ fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
     assert!(world.state.is_steady(&vn_1) && world.alerting(Kind::ServerReverted).is_empty());
     assert!(wal_archive::find(&world.state, &listed.archive).is_some());
     assert_eq!(sync(&mut world, &mut None, at(1, 5_000), false), Some(at(2, 200)));
+}
+
+#[test]
+fn a_later_archive_belongs_to_the_same_group_and_server() {
+    for (folder, expected) in [
+        ("vn-1.42.10", Some((10, 0))),
+        ("vn-1.42.2-1", Some((2, 1))),
+        ("vn-1.42.2", None),
+        ("vn-1.42.1-5", None),
+        ("vn-1.43.3", None),
+        ("vn-2.42.3", None),
+        ("vn-1.42.3-old", None),
+        ("check-7-vn-1", None),
+    ] {
+        let expected = expected.map(|(epoch, wal_key)| Generation { epoch: Epoch(epoch), wal_key });
+        assert_eq!(wal_archive::later_generation("vn-1.42.2", folder), expected, "{folder}");
+    }
+}
+
+#[test]
+fn a_resume_follows_an_archive_that_only_the_store_knows() {
+    for (requested, wal_key) in [(Requested::Replay, 0), (Requested::FromHere, 1)] {
+        let (mut world, vn_1) = (archiving(), name("vn-1"));
+        let listed = report(&world, "vn-1", &[(world.now, world.now)]);
+        send(&mut world, listed.clone());
+        let in_store = Finding { later_archive: Some(Generation { epoch: Epoch(7), wal_key }), ..finding() };
+        let in_registry = Finding { seen: at(3, 50), source: Source::Registry, ..finding() };
+        let merged = in_store.merge(in_registry);
+        assert_eq!((merged.seen, merged), (at(3, 50), in_registry.merge(in_store)));
+        let order = Order::Found { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
+        world.say_as(Actor::Pilot, Command::Reverted(order));
+
+        let expected = match requested {
+            Requested::Replay => Choice::Replay(ArchiveRef { epoch: Epoch(7), ..listed.archive }),
+            Requested::FromHere => {
+                assert_refused(resume(&mut world, Requested::Replay), "lacks the store or the WAL key");
+                Choice::FromHere
+            }
+        };
+        resume(&mut world, requested).unwrap();
+        assert_eq!(reverted::choice(&world.state, &vn_1), Some(&expected));
+        assert_eq!(wal_archive::wanted(&world.state, group(&world), 42).unwrap().epoch, Epoch(8));
+    }
 }
 
 #[test]

@@ -217,7 +217,8 @@ impl Member {
         };
         let position = finding.map_or(position, |finding| finding.position);
         if let Some(seen) = answer.seen.map(position_from_wire).filter(|seen| position.is_behind(seen)) {
-            self.record_finding(Finding { position, seen, source: Source::Registry }).await;
+            self.record_finding(Finding { position, seen, source: Source::Registry, later_archive: None })
+                .await;
         }
         self.positions.update(|saved| saved.for_registry = None);
         Ok(answer)
@@ -240,8 +241,8 @@ impl Member {
             let end = archive::archived_end(&self.host, position.system_identifier).await?;
             // An operator may have resumed the server during the listing.
             let is_due = self.positions.get().for_archive.is_some();
-            if let Some(seen) = end.filter(|end| is_due && position.is_behind(end)) {
-                self.record_finding(Finding { position, seen, source: Source::Archive }).await;
+            if let Some((seen, later_archive)) = end.filter(|(end, _)| is_due && position.is_behind(end)) {
+                self.record_finding(Finding { position, seen, source: Source::Archive, later_archive }).await;
             }
         }
         self.positions.update(|saved| saved.for_archive = None);
@@ -251,9 +252,11 @@ impl Member {
         Ok(())
     }
 
-    /// Saves a finding, unless an earlier finding names a later position, and closes the server.
+    /// Adds a finding to the saved one, and closes the server.
     async fn record_finding(&self, finding: Finding) {
-        if self.positions.get().finding.is_none_or(|known| known.seen < finding.seen) {
+        let known = self.positions.get().finding;
+        let finding = known.map_or(finding, |known| known.merge(finding));
+        if known != Some(finding) {
             self.positions.update(|saved| saved.finding = Some(finding));
             self.close_reverted(finding).await;
         }

@@ -191,6 +191,11 @@ pub(crate) async fn manage(
             return Ok(v1::ManageReplicationResponse { status: Some(shown(&answered.state, &name, &view)?) });
         }
         RequestedAction::Other(action) if is_repeated || state.is_external(&name) => action,
+        RequestedAction::Other(Action::Resume) if group.members.len() == 1 && state.is_reverted(&name) => {
+            let found = reverted::explain(&state, group).unwrap_or_default();
+            let why = format!("the primary of group {name} went back in time: {found}");
+            return Err(reeve_convert::refusal(&Refusal::field("resume_reverted", why)));
+        }
         RequestedAction::Switchover(named) if !is_repeated && state.is_external(&name) => {
             let target = handover::switchover_target(&state, group, &view.roles, named.as_ref());
             let target = target.map_err(|refusal| reeve_convert::refusal(&refusal))?;

@@ -116,6 +116,9 @@ fn check_serving(resolution: &Resolution, reading: &StateRead, explanation: &[St
     }
     let state = match resolution.status {
         _ if resolution.is_switching() => "switching to another group; try again shortly",
+        tenant::Status::Active if reading.state.is_reverted(&resolution.group) => {
+            "without a primary: its group's primary went back in time, and stays closed until an operator resumes it"
+        }
         _ if resolution.is_changing_primary() => {
             "without a primary: its group is electing one, or the primary does not accept the tenant's \
              connections yet; try again shortly"

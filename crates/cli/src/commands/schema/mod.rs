@@ -70,13 +70,19 @@ pub async fn run(schema: Schema, session: &Session) -> Result<(), Failure> {
     }
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+/// Lists every channel.
+pub(crate) async fn list(session: &Session) -> Result<v1::ListSchemasResponse, Failure> {
     let api = session.api()?;
     let listed = paging::all(|page_token| async move {
         let request = v1::ListSchemasRequest { page_size: 1000, page_token, ..Default::default() };
         api.schemas().list_schemas(session.ask(request)).await
     })
     .await?;
+    Ok(listed)
+}
+
+async fn ls(session: &Session) -> Result<(), Failure> {
+    let listed = list(session).await?;
     let schemas = listed.schemas.into_iter().map(Summary::from).collect();
     session.print(&Channels { schemas, freshness: Freshness::of(listed.freshness) })
 }

@@ -7,14 +7,13 @@ use reeve_client::v1::{self, ErrorReason, claim::Kind};
 use reeve_convert as convert;
 use reeve_domain::tenant::Setting;
 
+use super::default_channel;
 use super::views::Tenant as Shown;
 use crate::args::dry_run::DryRunArgs;
 use crate::args::scheduling::PriorityArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome, WaitArgs};
-
-pub(super) const DEFAULT_CHANNEL: &str = "ehr";
 
 /// Create a tenant and its database
 #[derive(Debug, Args)]
@@ -39,9 +38,9 @@ pub struct Create {
     /// Token (JWT) subjects that route to this tenant
     #[arg(long, value_name = "ISSUER|SUBJECT")]
     subject: Vec<String>,
-    /// Schema channel: the set of migrations to apply
-    #[arg(long, visible_alias = "schema", default_value = DEFAULT_CHANNEL, value_name = "NAME")]
-    pub channel: String,
+    /// Schema channel: the set of migrations to apply. The default is ehr if it exists, and otherwise the only channel
+    #[arg(long, visible_alias = "schema", value_name = "NAME")]
+    channel: Option<String>,
     /// Schema version, as a number or, for a pushed channel, a name such as V3. The default is the newest version
     #[arg(long, value_name = "VERSION")]
     schema_version: Option<String>,
@@ -100,18 +99,31 @@ impl From<Class> for v1::tenant::Class {
 }
 
 impl Create {
+    /// Chooses the channel if `--channel` was not given.
+    pub async fn choose_channel(&mut self, session: &Session) -> Result<(), Failure> {
+        if self.channel.is_none() {
+            self.channel = Some(default_channel::for_new_tenant(session).await?);
+        }
+        Ok(())
+    }
+
+    pub fn channel(&self) -> &str {
+        self.channel.as_deref().unwrap_or(default_channel::PREFERRED)
+    }
+
     /// Resolves `--schema-version` to a version number.
     pub async fn version(&self, session: &Session) -> Result<Option<u32>, Failure> {
         match &self.schema_version {
             Some(version) => Ok(Some(
-                crate::commands::schema::version_number(session, &self.channel, version, true).await?,
+                crate::commands::schema::version_number(session, self.channel(), version, true).await?,
             )),
             None => Ok(None),
         }
     }
 }
 
-pub async fn run(args: Create, session: &Session) -> Result<(), Failure> {
+pub async fn run(mut args: Create, session: &Session) -> Result<(), Failure> {
+    args.choose_channel(session).await?;
     let version = args.version(session).await?.unwrap_or(0);
     match start(&args, version, None, session).await? {
         Some(operation) => wait::answer(session, Some(operation), &args.wait, ExpectedOutcome::Done).await,
@@ -178,7 +190,7 @@ pub(crate) fn order(
         class: class.into(),
         claims: claims(args)?,
         schema: Some(v1::SchemaPolicy {
-            channel: args.channel.clone(),
+            channel: args.channel().to_owned(),
             target_version: schema_version,
             ..Default::default()
         }),

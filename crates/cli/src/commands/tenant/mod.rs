@@ -5,6 +5,7 @@ mod allowlist;
 mod apply;
 pub(crate) mod copies;
 pub(crate) mod create;
+mod default_channel;
 mod delete;
 mod errors;
 pub(crate) mod export;

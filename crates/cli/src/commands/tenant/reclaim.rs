@@ -5,7 +5,7 @@ use clap::Args;
 use reeve_client::v1::{self, claim::Kind};
 use reeve_convert as convert;
 
-use super::create::DEFAULT_CHANNEL;
+use super::default_channel;
 use crate::args::differences::DifferencesArgs;
 use crate::args::dry_run::{DryRunArgs, finish};
 use crate::failure::{Failure, refused};
@@ -22,9 +22,9 @@ pub struct Reclaim {
     database: String,
     /// The tenant's slug: a-z, 0-9 and '-', 1 to 40 characters
     slug: String,
-    /// The schema channel that the database was migrated with
-    #[arg(long, default_value = DEFAULT_CHANNEL, value_name = "NAME")]
-    channel: String,
+    /// The schema channel that the database was migrated with. Required if there are several channels
+    #[arg(long, value_name = "NAME")]
+    channel: Option<String>,
     /// Domains that route to this tenant
     #[arg(long, value_delimiter = ',', value_name = "DOMAINS")]
     domain: Vec<String>,
@@ -57,11 +57,15 @@ pub async fn run(args: Reclaim, session: &Session) -> Result<(), Failure> {
         ("--header", Kind::Header, &none),
         ("--subject", Kind::Subject, &none),
     ])?;
+    let channel = match args.channel {
+        Some(channel) => channel,
+        None => default_channel::for_existing_database(session).await?,
+    };
     let request = v1::ReclaimTenantRequest {
         request_id: session.request_id(),
         database: args.database.clone(),
         slug: args.slug.clone(),
-        channel: args.channel,
+        channel,
         claims: claims.iter().map(convert::claim).collect(),
         allowed_regions: args.allow_region,
         allowlist_cidrs: args.allow,

@@ -50,16 +50,17 @@ pub struct Apply {
     /// Home region for a new tenant if its row has no region
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Schema channel for a new tenant if its row has no channel
-    #[arg(long, default_value = super::create::DEFAULT_CHANNEL, value_name = "NAME")]
-    channel: String,
+    /// Schema channel for a new tenant if its row has no channel. The default is ehr if it exists, and otherwise
+    /// the only channel
+    #[arg(long, value_name = "NAME")]
+    channel: Option<String>,
     #[command(flatten)]
     trial: DryRunArgs,
     #[command(flatten)]
     order: PriorityArgs,
 }
 
-pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
+pub async fn run(mut args: Apply, session: &Session) -> Result<(), Failure> {
     let name = match args.file.to_str() {
         Some("-") => "standard input".to_owned(),
         _ => args.file.display().to_string(),
@@ -69,6 +70,10 @@ pub async fn run(args: Apply, session: &Session) -> Result<(), Failure> {
             .fix("`reeve tenant apply --help` shows the format")
     };
     let file = file::read(&args.file).map_err(unreadable)?;
+    if args.channel.is_none() {
+        // If no default can be chosen, only the new tenants whose rows have no channel are refused.
+        args.channel = super::default_channel::for_new_tenant(session).await.ok();
+    }
     if file.is_windows_1252 {
         session.complain(&format!(
             "warning: {name} is not UTF-8 and was read as Windows-1252; if names look wrong, save it as \"CSV UTF-8\""

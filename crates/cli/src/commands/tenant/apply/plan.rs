@@ -169,7 +169,8 @@ async fn create_request(
     let home = entry.region.as_ref().or(args.region.as_ref());
     let home =
         home.ok_or_else(|| Failure::usage("a new tenant needs a region; fill it in, or pass --region", ""))?;
-    let channel = entry.channel.as_ref().unwrap_or(&args.channel);
+    let channel = entry.channel.as_deref().or(args.channel.as_deref());
+    let channel = channel.unwrap_or(crate::commands::tenant::default_channel::PREFERRED);
     let version = entry.schema_version.as_deref().unwrap_or("0");
     Ok(v1::CreateTenantRequest {
         slug: entry.slug.clone(),
@@ -181,7 +182,7 @@ async fn create_request(
         class: entry.class.unwrap_or(Class::Shared).into(),
         claims: entry.claims.iter().map(convert::claim).collect(),
         schema: Some(v1::SchemaPolicy {
-            channel: channel.clone(),
+            channel: channel.to_owned(),
             target_version: schema::version_number(session, channel, version, false).await?,
             ..Default::default()
         }),

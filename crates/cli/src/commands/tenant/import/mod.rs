@@ -73,6 +73,7 @@ pub async fn run(mut import: Import, session: &Session) -> Result<(), Failure> {
     if import.following.is_asked_for()? {
         return Box::pin(follow::run(import, session)).await;
     }
+    import.create.choose_channel(session).await?;
     let channel = import.channel(session).await;
     let (dump, order) = import.read(&channel, None, session).await?;
     if import.create.trial.dry_run {
@@ -87,7 +88,7 @@ impl Import {
     /// Fetches the channel. Returns an empty channel if the fetch fails, for example because the caller lacks the
     /// permission. In that case, only the agent checks the migration history.
     async fn channel(&self, session: &Session) -> v1::SchemaChannel {
-        let channel = crate::commands::schema::get(session, &self.create.channel).await;
+        let channel = crate::commands::schema::get(session, self.create.channel()).await;
         channel.unwrap_or_default()
     }
 
@@ -126,7 +127,7 @@ impl Import {
             }
         }
         if dump.has_large_objects() {
-            check_large_objects(session, &self.create.channel)
+            check_large_objects(session, self.create.channel())
                 .await
                 .map_err(|failure| self.refused(failure))?;
         }

@@ -67,6 +67,7 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         return clean_up(&address, import.create.trial.dry_run, session).await;
     }
     check_order(&import, session).await?;
+    import.create.choose_channel(session).await?;
     let channel = import.channel(session).await;
     let foreign = Foreign::open(&address).await?;
     let leftovers = foreign.leftovers().await?;

@@ -163,8 +163,11 @@ impl Reconciler {
             Access::ReadWrite => String::new(),
             Access::ReadOnly => match self.reader(&login.tenant, role.is_none()).await? {
                 Readiness::Ready(found) => {
-                    // The reader role's warning replaces the warning from `roles::warning`.
-                    warning = reeve_domain::access::database_login::printable(&found);
+                    if !warning.is_empty() && !found.is_empty() {
+                        warning.push_str("; ");
+                    }
+                    // The reader role's warning comes last, because it may be long and `printable` cuts off the end.
+                    warning.push_str(&found);
                     String::new()
                 }
                 Readiness::Waiting => return Ok(None),
@@ -183,7 +186,7 @@ impl Reconciler {
         Ok(Some(LoginStatus {
             ready,
             disabled_because: reeve_domain::access::database_login::printable(&disabled_because),
-            warning,
+            warning: reeve_domain::access::database_login::printable(&warning),
         }))
     }
 

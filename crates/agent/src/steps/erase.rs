@@ -30,8 +30,8 @@ pub(super) async fn erase(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof { lines: results.into_iter().collect::<Result<_, _>>()?, ..Proof::default() }))
 }
 
-/// Drops the tenant's databases and roles. They still exist if the tenant was deleted while its group was lost, and the
-/// group has since come back.
+/// Drops the tenant's databases and roles. Normally the tenant's deletion has already dropped them. They remain only
+/// if the tenant was deleted while its group was lost, and the group has since come back.
 async fn from_server(context: &Context<'_>, id: TenantId) -> Result<String, Error> {
     let tenant = TenantSpec { id, ..context.tenant.clone() };
     let context = Context { tenant: &tenant, pushed: None, ..*context };

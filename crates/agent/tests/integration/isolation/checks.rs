@@ -329,7 +329,8 @@ async fn a_session_in_another_tenants_database_is_found_and_ended() {
 async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
-    // Tenant b has no allowlist, but the edited `pg_hba.conf` lets its login reach the canary database.
+    // Reeve allows no address to connect as tenant b. The edited `pg_hba.conf` still lets b's login reach the canary
+    // database.
     pair.host().hba().set_allowlist(&b.tenant.id, None).await.unwrap();
     pair.bench.allow_all_tenants().await;
     for sql in [

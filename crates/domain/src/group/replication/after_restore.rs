@@ -30,8 +30,8 @@ impl Replication {
         self.quorums.contains(&Quorum::unknown())
     }
 
-    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). If this member's WAL history is not trusted after a
-    /// restore, the list also has the last epoch that is not trusted.
+    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). After a restore, a member's WAL history may be
+    /// distrusted up to some epoch. For such a member, the list also includes that epoch.
     pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
         let mut epochs = self.abandoned_epochs();
         epochs.extend(self.distrusted.get(member));
@@ -118,7 +118,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Whether any lease that an absent member might hold has expired.
+    /// Whether every lease that an absent member might hold has expired.
     fn has_no_writer(&self) -> bool {
         let extends_lease =
             |report: &Report| report.role == Role::Standby && report.quiet_ms < LEASE_EXPIRED_MS;

@@ -89,7 +89,7 @@ fn only_changes_that_a_recovery_needs_make_a_backup_due_at_once() {
     assert!(is_urgent(world, |world| archive(world, &[])), "an archive begins");
     assert!(is_urgent(world, |world| archive(world, &[(1, 2)])), "the first base backup");
     assert!(is_urgent(world, scheduled_backup), "a tenant's first backup");
-    assert!(is_urgent(world, |world| drop(world.back_up(1))), "a manual backup");
+    assert!(is_urgent(world, |world| _ = world.back_up(1)), "a manual backup");
 
     assert!(!is_urgent(world, scheduled_backup));
     assert!(!is_urgent(world, |world| drop(world.witness(&tenant(1)))));

@@ -325,6 +325,16 @@ pub fn get<'a>(state: &'a State, group: &Name) -> Result<&'a Evacuation, Refusal
     found.ok_or_else(|| Refusal::OperationNotFound(format!("that drains or recovers group {group}")))
 }
 
+/// Whether a group is retired: the group is fenced, it holds no tenant, and its recovery has ended. Nothing depends on
+/// the servers of a retired group, so they raise no alerts.
+pub fn is_retired(state: &State, group: &Name) -> bool {
+    let is_ended_recovery =
+        |evacuation: &Evacuation| matches!(evacuation.plan, Plan::Recover(_)) && evacuation.ended.is_some();
+    state.group(group).is_ok_and(|found| found.fenced)
+        && state.databases_in(group) == 0
+        && get(state, group).is_ok_and(is_ended_recovery)
+}
+
 /// A group's evacuation, if it has not ended.
 pub(super) fn open<'a>(state: &'a State, group: &Name) -> Option<&'a Evacuation> {
     get(state, group).ok().filter(|evacuation| evacuation.ended.is_none())

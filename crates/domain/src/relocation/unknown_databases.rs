@@ -200,6 +200,21 @@ pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
         && !move_tenant::involves(state, id, group)
 }
 
+/// Whether a retired group's unknown database needs no alert on that group. The group's agent is gone and cannot close
+/// its findings, so the group's recovery decides.
+fn is_settled(state: &State, group: &Name, id: &TenantId, now: Stamp) -> bool {
+    let recovery = state.evacuations.get(group).filter(|_| evacuation::is_retired(state, group));
+    recovery.is_some_and(|recovery| {
+        match recovery.listing.as_ref().and_then(|listing| listing.unknown.get(id)) {
+            _ if now.millis_since(recovery.started) >= ALERT_MS => true,
+            // If another group keeps the database, the alert names that group.
+            Some(keeper) => keeper.is_some(),
+            // A reclaim removes the database from the listing.
+            None => state.tenant(id).is_ok_and(|tenant| tenant.has_database()),
+        }
+    })
+}
+
 /// The unknown databases that need an operator, by the group whose server or archive has them.
 pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> {
     if !are_sought(state) {
@@ -209,12 +224,14 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> 
     let mut all: BTreeSet<(&Name, &TenantId)> = found.map(|(id, finding)| (&finding.group, id)).collect();
     // Once the isolation check has seen a database on the restored server, rely on the check's finding and ignore the
     // listing. The listing would still name the database after an operator has dropped it.
-    let checked: BTreeSet<&TenantId> = orphans(state).map(|(id, _)| id).collect();
+    let checked: BTreeSet<(&Name, &TenantId)> =
+        orphans(state).map(|(id, finding)| (&finding.group, id)).collect();
     let recent = listed(state).filter(|one| now.millis_since(one.recovered) < ALERT_MS);
-    let unchecked = recent.filter(|one| one.kept_on.is_none() || !checked.contains(one.id));
+    let unchecked = recent.filter(|one| one.kept_on.is_none_or(|group| !checked.contains(&(group, one.id))));
     for one in unchecked {
         all.insert((one.kept_on.unwrap_or(one.lost), one.id));
     }
+    all.retain(|(group, id)| !is_settled(state, group, id, now));
     let mut details: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for (group, id) in all {
         let detail = match state.tenant(id) {

@@ -126,7 +126,7 @@ fn totals(state: &State, now: Stamp) -> BTreeMap<&Name, Totals> {
             None => {}
         }
     }
-    for group in state.groups.values() {
+    for group in alert_rules::groups_in_use(state) {
         let totals = groups.entry(&group.name).or_default();
         let written = wal_archive::written(state, group).filter(|_| !group.fenced);
         totals.has_damaged_base = written.is_some_and(|archive| archive.bases.needs_replacement());

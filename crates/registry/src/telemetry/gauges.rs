@@ -7,6 +7,8 @@ use reeve_domain::group::MemberStatus;
 use reeve_domain::group::liveness::AgentLiveness;
 use reeve_domain::machine::operation::{self, Operation};
 use reeve_domain::monitoring::alert;
+use reeve_domain::monitoring::alert_rules::groups_in_use;
+use reeve_domain::relocation::evacuation::is_retired;
 use reeve_domain::tenant::counts::TenantCounts;
 use reeve_domain::tenant::isolation::{Rule, Severity};
 use reeve_domain::values::Name;
@@ -211,7 +213,7 @@ fn count(node: &NodeContext, state: &State, now: Stamp, leads_since: Option<Stam
     metrics.replication.update(state, &node.replication, now);
     metrics.streams.update(node, state);
     metrics.isolation_findings.show(findings(state));
-    let unencrypted = state.groups.values().map(|group| {
+    let unencrypted = groups_in_use(state).map(|group| {
         let is_missing = reeve_domain::group::encryption::violation(state, group).is_some();
         ([("group", group.name.to_string())], i64::from(is_missing))
     });
@@ -273,7 +275,9 @@ fn findings(state: &State) -> Rows<3> {
     };
     let none = state.regions.keys().flat_map(|region| Rule::ALL.map(|rule| (labels(rule, region), 0)));
     let mut rows: Rows<3> = none.collect();
-    for finding in state.findings.values().filter(|finding| finding.is_open()) {
+    for finding in
+        state.findings.values().filter(|finding| finding.is_open() && !is_retired(state, &finding.group))
+    {
         if let Some(group) = state.groups.get(&finding.group) {
             *rows.entry(labels(finding.rule, &group.region)).or_default() += 1;
         }
@@ -351,7 +355,7 @@ fn status_of(operation: &Operation) -> &'static str {
 /// The time of each agent's last heartbeat. If an agent has sent no heartbeat since this node became leader, the time
 /// of the election is used instead.
 fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
-    let members = state.groups.values().flat_map(|group| &group.members);
+    let members = groups_in_use(state).flat_map(|group| &group.members);
     last_times(members.map(|member| &member.name), since, |agent| {
         liveness.agents.get(agent).map(|heartbeat| heartbeat.seen)
     })
@@ -360,7 +364,7 @@ fn heartbeats(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> 
 /// Like `heartbeats`, but returns the time when each primary last completed a round of isolation checks. Standbys do
 /// not run these checks.
 fn audits(state: &State, liveness: &AgentLiveness, since: Stamp) -> Rows<1> {
-    let primaries = state.groups.values().map(|group| &group.primary);
+    let primaries = groups_in_use(state).map(|group| &group.primary);
     last_times(primaries, since, |agent| liveness.agents.get(agent)?.audited)
 }
 

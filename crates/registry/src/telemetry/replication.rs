@@ -10,6 +10,7 @@ use reeve_convert::replication::status;
 use reeve_domain::group::external::features::{self, Feature};
 use reeve_domain::group::replication::{Blocker, Cause, Decision, failover, plan};
 use reeve_domain::group::updates::{self, software};
+use reeve_domain::monitoring::alert_rules::groups_in_use;
 use reeve_domain::{Stamp, State};
 use reeve_proto::v1::MemberRole;
 
@@ -100,7 +101,7 @@ impl ReplicationMetrics {
         let [mut streaming, mut lag_bytes, mut slot_lost] =
             [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
         let mut collations_differ = BTreeMap::new();
-        let groups = state.groups.values().filter(|group| {
+        let groups = groups_in_use(state).filter(|group| {
             group.members.len() > 1 && !features::lacks(state, &group.name, Feature::Failover)
         });
         for (group, view) in groups.filter_map(|group| Some((group, reports.view(group)?))) {
@@ -136,12 +137,12 @@ impl ReplicationMetrics {
         self.streaming.show(streaming);
         self.lag_bytes.show(lag_bytes);
         self.slot_lost.show(slot_lost);
-        let outdated = state.groups.values().filter_map(|group| {
+        let outdated = groups_in_use(state).filter_map(|group| {
             let count = group.members.iter().filter(|m| updates::is_outdated(m)).count();
             (count > 0).then(|| ([("group", group.name.to_string())], count as i64))
         });
         self.restart_pending.show(outdated.collect::<BTreeMap<_, _>>());
-        let reverted = state.groups.keys().filter(|name| state.is_reverted(name));
+        let reverted = groups_in_use(state).map(|group| &group.name).filter(|name| state.is_reverted(name));
         let reverted = reverted.map(|name| ([("group", name.to_string())], 1_i64));
         self.reverted.show(reverted.collect::<BTreeMap<_, _>>());
     }

@@ -1,6 +1,8 @@
 //! The alerts about PostgreSQL's audit records:
 //! gaps, changed logging, emergency access, and records that are not stored.
 
+use std::collections::BTreeSet;
+
 use super::AlertEvaluation;
 use crate::audit::store::RESOURCE;
 use crate::audit::store::reports::{CAPABILITY, Reports, members};
@@ -28,8 +30,10 @@ pub fn evaluate(
         Some(Err(why)) => evaluation.say(Kind::AuditForwardingStalled, RESOURCE, why.clone()),
         Some(Ok(())) => {}
     }
+    let in_use = super::groups_in_use(state).flat_map(|group| &group.members);
+    let in_use: BTreeSet<_> = in_use.map(|member| &member.name).collect();
     for (member, is_providers) in members(state) {
-        if is_providers || !member.facts.steps.contains(CAPABILITY) {
+        if is_providers || !in_use.contains(&member.name) || !member.facts.steps.contains(CAPABILITY) {
             continue;
         }
         let (name, report) = (member.name.as_str(), reports.of(&member.name, now));

@@ -23,7 +23,7 @@ const DELETED_ALERT_MS: u64 = 7 * DAY_MS;
 /// Each alert that should be open: its kind, its region or group, and one line for each tenant that it covers.
 pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind, &Name, Vec<Occurrence>)> {
     let mut found: BTreeMap<(Kind, &Name), Vec<Occurrence>> = BTreeMap::new();
-    let regions = state.groups.values().map(|group| &group.region);
+    let regions = super::groups_in_use(state).map(|group| &group.region);
     for region in regions.filter(|_| state.cluster.version >= version::RELEASE_0_1) {
         if store::current(state, region).is_none() {
             let detail = format!("add one with `reeve backup store add URL --region {region}`");
@@ -47,7 +47,7 @@ pub(crate) fn evaluate(state: &State, now: Stamp) -> impl Iterator<Item = (Kind,
             add(Kind::RestoreDrillFailed, error);
         }
     }
-    for group in state.groups.values() {
+    for group in super::groups_in_use(state) {
         if let Some((tenant, failure)) = drill::failure(state, group) {
             let details = found.entry((Kind::RestoreDrillFailed, &group.name)).or_default();
             let detail = format!("{tenant}: restoring from the WAL archive: {}", failure.error);

@@ -13,7 +13,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
         let details = damaged.iter().map(|(database, damage)| in_database(database, &damage.detail));
         evaluation.say_each(Kind::DataDamaged, member.as_str(), &details.collect::<Vec<_>>());
     }
-    let groups = state.groups.values();
+    let groups = super::groups_in_use(state);
     let checked = groups.filter(|group| !features::lacks(state, &group.name, Feature::IntegrityChecks));
     let members = checked.flat_map(|group| &group.members);
     for member in members.filter(|member| member.facts.steps.contains(CAPABILITY)) {

@@ -22,6 +22,7 @@ use crate::machine::state::State;
 use crate::machine::stored_text;
 use crate::monitoring::alert::{self, Alert, Kind, OPEN_MAX, Occurrence, RaisedAlert, ReportAlerts};
 use crate::monitoring::health::{AgeLimits, DatabaseMeasurements, MEASURED_MS, XID_BAD, XID_WARNING};
+use crate::relocation::evacuation::is_retired;
 use crate::relocation::online::supervise;
 use crate::tenant::counts::TenantCounts;
 use crate::tenant::credential::rotation_schedule;
@@ -105,13 +106,14 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     let mut evaluation = AlertEvaluation::default();
     let mut explained = instances(&mut evaluation, state, seen, now);
     explained.extend(replication(&mut evaluation, state, seen, now));
-    for group in state.groups.values() {
+    for group in groups_in_use(state) {
         if let Some(detail) = crate::group::reverted::explain(state, group) {
             evaluation.say(Kind::ServerReverted, group.name.as_str(), detail);
             explained.insert(&group.name);
         }
     }
-    for (group, detail) in crate::group::updates::alerts(state, now) {
+    let restarts = crate::group::updates::alerts(state, now);
+    for (group, detail) in restarts.into_iter().filter(|(group, _)| !is_retired(state, group)) {
         evaluation.say(Kind::RestartPending, group.as_str(), detail);
     }
     let stalled = crate::cluster::keys::needs::overdue(state, now);
@@ -153,7 +155,7 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     for (kind, group, detail) in backups::of_wal_archives(state, now) {
         evaluation.say(kind, group.as_str(), detail);
     }
-    for group in state.groups.values() {
+    for group in groups_in_use(state) {
         if let Some(detail) = crate::group::encryption::violation(state, group) {
             evaluation.say(Kind::EncryptionMissing, group.name.as_str(), detail);
         }
@@ -170,6 +172,11 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
         evaluation.say(Kind::Test, &test.subject, test.detail.clone());
     }
     evaluation
+}
+
+/// The groups that are not retired. Only their servers and agents raise alerts.
+pub fn groups_in_use(state: &State) -> impl Iterator<Item = &Group> {
+    state.groups.values().filter(|group| !is_retired(state, &group.name))
 }
 
 impl AlertEvaluation {
@@ -219,7 +226,7 @@ fn instances<'a>(
 ) -> BTreeSet<&'a Name> {
     let mut explained = BTreeSet::new();
     for (group, member) in
-        state.groups.values().flat_map(|group| group.members.iter().map(move |member| (group, member)))
+        groups_in_use(state).flat_map(|group| group.members.iter().map(move |member| (group, member)))
     {
         let agent = member.name.as_str();
         if is_dismissed(state, group, &member.name) {
@@ -300,7 +307,7 @@ fn replication<'a>(
 ) -> Vec<&'a Name> {
     let mut without_primary = Vec::new();
     for (name, replication) in &state.replication {
-        let Some(group) = state.groups.get(name) else {
+        let Some(group) = state.groups.get(name).filter(|_| !is_retired(state, name)) else {
             continue;
         };
         if !replication.has_primary() {
@@ -332,7 +339,9 @@ fn is_dismissed(state: &State, group: &Group, agent: &Name) -> bool {
 
 fn findings(evaluation: &mut AlertEvaluation, state: &State) {
     let mut open: BTreeMap<(&Name, Severity), Vec<Occurrence>> = BTreeMap::new();
-    for finding in state.findings.values().filter(|finding| finding.is_open()) {
+    for finding in
+        state.findings.values().filter(|finding| finding.is_open() && !is_retired(state, &finding.group))
+    {
         let detail =
             format!("{} {} {}", finding.id, finding.rule, stored_text::finding_subject(&finding.subject));
         let all = open.entry((&finding.agent, finding.rule.severity())).or_default();

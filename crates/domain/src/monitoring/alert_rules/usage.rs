@@ -23,7 +23,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
     // Many members may measure the disk of the same store. Collect their measurements, so that the store gets only
     // one alert.
     let mut stores: BTreeMap<&Name, Vec<&Disk>> = BTreeMap::new();
-    for group in state.groups.values() {
+    for group in super::groups_in_use(state) {
         for member in group.members.iter().filter(|m| m.facts.steps.contains(CAPABILITY)) {
             let name = member.name.as_str();
             let mut own = Vec::new();

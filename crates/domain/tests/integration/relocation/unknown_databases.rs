@@ -8,6 +8,7 @@ use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status, StepResult};
 use reeve_domain::monitoring::alert::Kind;
+use reeve_domain::monitoring::alert_rules::groups_in_use;
 use reeve_domain::relocation::evacuation::{Method, NOT_IN_ARCHIVE};
 use reeve_domain::relocation::unknown_databases::{self, Listed};
 use reeve_domain::{OperationId, Refusal, Revision, Stamp};
@@ -85,6 +86,19 @@ fn an_unknown_database_is_named_until_it_is_reclaimed() {
         assert_eq!((late.placement.group.as_str(), late.schema.applied), ("vn-2", LOADED_VERSION));
         assert!(world.alerting(Kind::UnknownDatabase).is_empty());
     }
+}
+
+#[test]
+fn a_lost_group_is_retired_once_its_recovery_has_ended_and_until_it_is_unfenced() {
+    let mut world = restored();
+    let is_in_use = |world: &TestCluster| groups_in_use(&world.state).any(|group| group.name == name("vn-1"));
+    list(&mut world, Method::Server, &[1, 2], &[]);
+    assert!(is_in_use(&world));
+    finish(&mut world);
+    assert!(!is_in_use(&world));
+    assert!(!world.alerting(Kind::IsolationAuditStale).contains(&"vn-1".to_owned()));
+    world.state.groups.get_mut(&name("vn-1")).unwrap().fenced = false;
+    assert!(is_in_use(&world));
 }
 
 #[test]

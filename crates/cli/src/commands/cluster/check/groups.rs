@@ -29,6 +29,8 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     let name = &group.name;
     let acting = group.members.iter().find(|member| member.name == group.primary);
     let (level, kind, what) = match &group.members[..] {
+        // A fenced group without tenants needs no primary. A lost group stays like this after its recovery.
+        _ if group.fenced && group.databases == 0 => return None,
         _ if group.external.is_some() => check_acting(acting?)?,
         [only] if only.state == "down" => {
             (Level::Warning, "no_primary", "has no primary: its only member is down".to_owned())

@@ -16,7 +16,8 @@ use super::upgrade::{Check, Upgrade};
 use super::whole_server::{self, ServerRestore};
 use crate::backup::deleted::marker;
 use crate::backup::restore::differences::Accept;
-use crate::backup::restore::{self, Source};
+use crate::backup::restore::{self, Source, interrupted, window};
+use crate::backup::wal_archive::ArchiveRef;
 use crate::backup::{self, RESOURCE_PREFIX};
 use crate::group::MemberStatus;
 use crate::ids::{OperationId, Stamp, TenantId};
@@ -222,6 +223,11 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         // Keep the previous recovery's listing, which names the archived databases that the registry does not know. A
         // repeated recovery must still report them, even if it has no tenants left to recover.
         evacuation.listing = state.evacuations.get(&order.group).and_then(|former| former.listing.clone());
+        for entry in &evacuation.tenants {
+            if state.tenant(&entry.tenant)?.placement.group == order.group {
+                interrupted::settle(state, at, &entry.tenant);
+            }
+        }
         whole_server::choose(state, at, &order.group, recovery, &mut evacuation)?;
     }
     if matches!(&order.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
@@ -396,6 +402,20 @@ impl Entry {
         }
     }
 
+    /// The archive of an earlier group, if the tenant's last operation has read another archive.
+    fn next_archive(&self, state: &State) -> Option<ArchiveRef> {
+        let operation = state.operations.get(self.operation.as_ref()?)?;
+        let Some(Task::Restore(restore)) = operation.task.as_deref() else {
+            return None;
+        };
+        let (Source::Archive { archive: tried, .. } | Source::Server(ServerRestore { archive: tried, .. })) =
+            &restore.source
+        else {
+            return None;
+        };
+        window::earlier_archive(state, state.tenant(&self.tenant).ok()?).filter(|earlier| earlier != tried)
+    }
+
     /// Copies the method, the target and `data_time` from the tenant's operation.
     fn update_from(&mut self, operation: &Operation) {
         match operation.task.as_deref() {
@@ -512,11 +532,12 @@ impl Evacuation {
             }
             let is_absent = matches!(&outcome, Progress::Failed { is_undone: true, reason, .. } if reason == NOT_IN_ARCHIVE);
             entry.progress = as_deleted(state, &entry.tenant, &outcome).unwrap_or(outcome);
-            if is_absent
-                && !matches!(entry.progress, Progress::Deleted { .. })
-                && is_to_end_of_archive
-                && backup::find(state, &entry.tenant, None).is_ok()
-            {
+            if !is_absent || !is_to_end_of_archive || matches!(entry.progress, Progress::Deleted { .. }) {
+                continue;
+            }
+            if entry.next_archive(state).is_some() {
+                (entry.method, entry.progress) = (Method::Archive, Progress::Waiting);
+            } else if backup::find(state, &entry.tenant, None).is_ok() {
                 (entry.method, entry.progress) = (Method::Backup, Progress::Waiting);
             }
         }
@@ -596,6 +617,10 @@ impl Evacuation {
                 let source = match (&self.server, entry.method, recovery.micros) {
                     (Some(server), Method::Server, _) => Some(Source::Server(server.clone())),
                     (_, _, Some(micros)) => Some(whole_server::source_at(state, tenant, micros, &operation)?),
+                    (_, Method::Archive, None) => entry
+                        .next_archive(state)
+                        .map(|archive| Source::archive(state, tenant, archive, None, &operation))
+                        .transpose()?,
                     _ => None,
                 };
                 let order = restore::Recover {

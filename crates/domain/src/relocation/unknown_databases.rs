@@ -12,7 +12,7 @@ use super::evacuation::{self, Evacuation, Plan};
 use super::move_tenant;
 use crate::backup::DAY_MS;
 use crate::backup::deleted::marker;
-use crate::backup::restore::{Purpose, Restore, window};
+use crate::backup::restore::{Purpose, Restore, interrupted, window};
 use crate::backup::wal_archive::{self, ArchiveRef};
 use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Stamp, TenantId};
@@ -79,7 +79,9 @@ fn is_known(state: &State, lost: &Name, id: &TenantId) -> bool {
         task,
         Some(Task::Restore(Restore { purpose: Purpose::Recover { from, .. }, .. })) if from == lost
     );
+    let unfinished = state.tenant(id).ok().and_then(|tenant| interrupted::of(state, tenant));
     is_being_recovered
+        || unfinished.is_some_and(|recovery| recovery.from == lost)
         || state.tombstones.contains_key(id)
         || state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *lost && tenant.has_database())
         || window::has_left(state, id, lost)
@@ -117,6 +119,7 @@ pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
         !listed.databases.contains(*id)
             && !listed.leftovers.contains(*id)
             && seen.is_some_and(|seen| seen < listed.data_time)
+            && !interrupted::is_arrival_assumed(state, id)
     };
     listing.dropped =
         evacuation.tenants.iter().map(|entry| &entry.tenant).filter(is_dropped).cloned().collect();

@@ -5,6 +5,7 @@
 //! ```
 //! The command keeps its progress in a file, so a second run continues where the first run stopped.
 
+mod aftermath;
 mod check;
 mod groups;
 mod key;
@@ -92,6 +93,7 @@ pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     if let Err(failure) = machine.account.save_sql_identity(&progress.forecast.cluster, &admin).await {
         session.complain(&format!("warning: {}", failure.doing("`reeve psql` has no identity yet")));
     }
+    aftermath::protect(&admin, &recovered.evacuations, progress.forecast.new_group.as_str()).await;
     let report = Report::actual(&progress, &recovered, machine, &source);
     session.print(&report)?;
     if let Some(instructions) = machine.instructions() {

@@ -7,6 +7,7 @@ use reeve_domain::cluster::registry_restore::forecast::{
     Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
 };
 use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::tenant::Status;
 use serde::{Deserialize, Serialize};
 
 use super::check::Checked;
@@ -217,6 +218,13 @@ impl Facts<'_> {
             (_, _, Expected::OtherStore(store)) => (
                 Outcome::failed(format!("its newest data is in the store {store}")),
                 format!("make that store reachable, then run: {retry}"),
+            ),
+            (_, _, Expected::Unfinished(Status::Provisioning)) => (
+                Outcome::failed(
+                    "it was being created in the registry's backup; the WAL archive may hold its database"
+                        .to_owned(),
+                ),
+                format!("reeve tenant reclaim {} {slug}", tenant.id),
             ),
             (_, _, Expected::Unfinished(status)) => {
                 (Outcome::failed(format!("it was {} in the registry's backup", status.as_str())), give_up)

@@ -21,6 +21,8 @@ pub type Found = Result<Vec<Finding>, Failure>;
 /// At most this many problems of one kind are listed. If there are more, a final finding names the command that lists
 /// them all.
 const NAMED_MAX: usize = 10;
+/// How many stuck operations are read. Abandoned operations count towards this limit.
+const STUCK_READ_MAX: usize = 10_000;
 /// A failed maintenance run is reported for this long. By then, even a weekly job has run again.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
 /// `cluster check` reports a note of one of these kinds when it could not check something. `reeve status` leaves out
@@ -138,7 +140,9 @@ pub async fn locks(session: &Session) -> Found {
 }
 
 pub async fn operations(session: &Session) -> Found {
-    let (stuck, _) = op::list(session, "", operation::State::Stuck, NAMED_MAX + 1).await?;
+    let (mut stuck, _) = op::list(session, "", operation::State::Stuck, STUCK_READ_MAX).await?;
+    // An abandoned operation has ended, so nobody can retry or cancel it.
+    stuck.retain(|operation| operation.end_time.is_none());
     Ok(shorten(stuck.iter().map(of_stuck).collect(), "reeve op ls --state stuck"))
 }
 

@@ -76,6 +76,8 @@ pub fn is_due(state: &State, newest: Option<Newest>, saved: Option<&State>, now:
     // A new leader does not know which changes the newest backup lacks, so it treats them as urgent.
     let saved = saved.filter(|saved| saved.revision == newest.revision);
     now.millis_since(newest.taken) >= HOUR_MS
+        // `reeve recover` waits for a backup from after the end of its recoveries.
+        || state.evacuations.values().any(|evacuation| evacuation.ended > Some(newest.taken))
         || saved.is_none_or(|saved| urgency::has_urgent_change(saved, state))
 }
 

@@ -12,6 +12,7 @@
 //! there.
 
 pub mod differences;
+pub(crate) mod interrupted;
 pub mod reclaim;
 pub mod window;
 
@@ -327,7 +328,9 @@ pub(crate) fn recover(
     if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be recovered"));
     }
-    let archive = window::archive_to_end(state, &tenant, &from).filter(|_| !order.from_backup);
+    let archive =
+        window::archive_to_end(state, &tenant, &from).or_else(|| window::earlier_archive(state, &tenant));
+    let archive = archive.filter(|_| !order.from_backup);
     let source = match (source, archive) {
         (Some(source), _) => source,
         (None, Some(archive)) => Source::archive(state, &tenant, archive, None, &order.operation)?,
@@ -670,11 +673,13 @@ impl Workflow for Restore {
 
     /// Adds the step `list_archive` to a tenant's recovery, while the group's recovery lacks a listing.
     fn next(&self, state: &State, operation: &Operation) -> Next {
-        let (Purpose::Recover { from, .. }, Source::Archive { .. }) = (&self.purpose, &self.source) else {
+        let (Purpose::Recover { from, .. }, Source::Archive { archive, .. }) = (&self.purpose, &self.source)
+        else {
             return Next::Advance;
         };
         let primary = operation.group(state).ok().and_then(|group| group.primary_member());
         if !(operation.is_running(Goal::OpenDoors)
+            && archive.group == *from
             && unknown_databases::needs_listing(state, from)
             && primary.is_some_and(|primary| operation::supports(primary, Goal::ListArchive)))
         {
@@ -701,7 +706,7 @@ impl Workflow for Restore {
         }
         if self.purpose == Purpose::Reclaim {
             if operation.status == Status::Undone {
-                reclaim::forget(state, at, &operation.tenant);
+                reclaim::undone(state, at, &operation.tenant, &self.source);
             }
             return;
         }

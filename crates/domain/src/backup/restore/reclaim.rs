@@ -10,10 +10,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::differences::Accept;
-use super::{Purpose, Restore, Source};
+use super::{Purpose, Restore, Source, interrupted};
 use crate::backup::{self, wal_archive};
 use crate::ids::{PlacementNumber, Stamp, TenantId};
-use crate::machine::operation::{self, Goal};
+use crate::machine::operation::{self, Goal, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::relocation::evacuation::{self, Plan, Recovery};
@@ -88,8 +88,27 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
     restore.start(state, at, actor, operation, id, scheduling)
 }
 
+/// Ends a reclaim that was undone. A tenant that the registry knew before the reclaim keeps its record, and returns to
+/// its lost group. Any other tenant is forgotten.
+pub(super) fn undone(state: &mut State, at: Stamp, id: &TenantId, source: &Source) {
+    let was_known = state.operations.values().any(|o| o.tenant == *id && o.kind == Kind::Onboard)
+        || interrupted::last(state, id).is_some();
+    if !was_known {
+        forget(state, at, id);
+        return;
+    }
+    let lost = match source {
+        Source::Archive { archive, .. } => Some(archive.group.clone()),
+        _ => unknown_databases::archived_by(state, id).cloned(),
+    };
+    if let Some(lost) = lost {
+        // This call cannot fail: the tenant exists, because the operation has locked it.
+        let _ = state.set_placement(id, at, &lost);
+    }
+}
+
 /// Removes a tenant from the registry as if the registry had never known it.
-pub(super) fn forget(state: &mut State, at: Stamp, id: &TenantId) {
+fn forget(state: &mut State, at: Stamp, id: &TenantId) {
     state.remove_tenant(id, at);
     state.tombstones.remove(id);
 }
@@ -156,9 +175,18 @@ fn replace_unfinished(state: &mut State, at: Stamp, id: &TenantId) -> Result<(),
     let Ok(tenant) = state.tenant(id) else {
         return Ok(());
     };
+    if interrupted::of(state, tenant).is_some() {
+        let group = &tenant.placement.group;
+        if state.group(group)?.fenced {
+            let next = format!("its recovery was interrupted; run `reeve group recover {group} --to GROUP`");
+            return Err(tenant.wrong_state(&next));
+        }
+    }
+    // A reclaim that was undone may have left a backup of the database that it found.
+    let is_abandoned = tenant.status == Status::Provisioning && tenant.operation.is_none();
     let is_stopped = tenant.operation.is_none() || state.group(&tenant.placement.group)?.fenced;
     let is_new = matches!(tenant.status, Status::Provisioning | Status::Failed)
-        && backup::find(state, id, None).is_err();
+        && (is_abandoned || backup::find(state, id, None).is_err());
     if !(is_stopped && is_new) {
         return Err(tenant.wrong_state("only a database that the registry does not know can be reclaimed"));
     }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::deleted;
 use crate::backup::wal_archive::{self, Archive, ArchiveRef, REFRESH_MS, Range, deleted_tenants};
+use crate::cluster::version::RELEASE_0_4;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
 use crate::machine::refusal::Refusal;
@@ -228,9 +229,29 @@ fn check_archived(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
 /// The archive from which to recover a tenant of a lost group. `None` if the archive ends before the tenant's last
 /// backup, or before the tenant arrived on the group.
 pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Option<ArchiveRef> {
+    archive_since(state, tenant, group, arrival(state, &tenant.id).unwrap_or(tenant.created))
+}
+
+/// The archive of a lost group that the tenant was on before. A recovery uses this archive if no archive of the
+/// tenant's present group holds the tenant, for example because that group was lost before its first base backup.
+///
+/// `None` if the tenant's last backup is newer, or if a restore has since replaced the data that the archive holds.
+pub(crate) fn earlier_archive(state: &State, tenant: &Tenant) -> Option<ArchiveRef> {
+    if state.cluster.version < RELEASE_0_4 {
+        return None;
+    }
+    let replaced = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced);
+    let former = stays(state, tenant).filter(|(group, _, left)| {
+        left.is_some() && replaced < *left && state.group(group).is_ok_and(|group| group.fenced)
+    });
+    let mut archives: Vec<ArchiveRef> =
+        former.filter_map(|(group, arrived, _)| archive_since(state, tenant, group, arrived)).collect();
+    archives.pop()
+}
+
+fn archive_since(state: &State, tenant: &Tenant, group: &Name, arrived: Stamp) -> Option<ArchiveRef> {
     let archive = wal_archive::of(state, group).iter().rfind(|a| !a.ranges().is_empty())?;
     let reported_end = archive.ranges().last()?.until;
-    let arrived = departures(state, &tenant.id).last().map_or(tenant.created, |left| left.at);
     let backed_up = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
     let needed = backed_up.map_or(arrived, |backup| backup.data_time.max(arrived));
     // A growing archive may extend past its last report by up to `REFRESH_MS`.

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::found_store::{self, Inventory, Note};
 use crate::access::principal;
 use crate::access::role::Role;
+use crate::backup::Store;
 use crate::backup::restore::{self, window};
-use crate::backup::{Store, wal_archive};
+use crate::backup::wal_archive::{self, ArchiveRef};
 use crate::group::Group;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
@@ -142,15 +143,19 @@ fn expected(state: &State, tenant: &Tenant, store: &Name) -> Expected {
     if !matches!(status, Status::Active | Status::Suspended) {
         return Expected::Unfinished(status);
     }
-    let at = window::archive_to_end(state, tenant, &group);
+    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    let end_of = |at: &ArchiveRef| Some(wal_archive::find(state, at)?.ranges().last()?.until);
+    let own = window::archive_to_end(state, tenant, &group);
+    let has_own = own.as_ref().and_then(end_of).is_some_and(|end| end >= arrived);
+    let earlier = window::earlier_archive(state, tenant).filter(|_| !has_own);
+    let is_held = has_own || earlier.is_some();
+    let at = earlier.or(own);
     if let Some(at) = at.as_ref().filter(|at| at.store != *store) {
         return Expected::OtherStore(at.store.clone());
     }
-    let archive = at.and_then(|at| wal_archive::find(state, &at));
-    let end = archive.and_then(|archive| archive.ranges().last()).map(|range| range.until);
-    let arrived = window::arrival(state, &tenant.id).unwrap_or(tenant.created);
+    let end = at.as_ref().and_then(end_of);
     let backup = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
-    match (end.filter(|end| *end >= arrived), backup) {
+    match (end.filter(|_| is_held), backup) {
         (Some(end), _) => Expected::Archive(end),
         (None, Some(backup)) if backup.at.store == *store => Expected::Backup(backup.data_time),
         (None, Some(backup)) => Expected::OtherStore(backup.at.store.clone()),

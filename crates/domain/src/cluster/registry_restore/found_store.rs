@@ -199,7 +199,7 @@ fn update_archives(state: &mut State, store: &Store, inventory: &Inventory) -> V
     let copied = copy.map(|progress| progress.archives.clone()).unwrap_or_default();
     let found = inventory.archives.keys().filter_map(|folder| reference(&store.name, folder));
     let mut unlisted: Vec<ArchiveRef> = found.filter(|at| wal_archive::find(state, at).is_none()).collect();
-    unlisted.sort_by_key(|at| (at.epoch, at.wal_key));
+    unlisted.sort_by_key(|at| (at.epoch, at.wal_key, is_taken_over(state, at)));
     for at in unlisted {
         if !state.groups.get(&at.group).is_some_and(|group| continues(state, group, &at)) {
             let folder = at.folder();
@@ -245,8 +245,15 @@ fn continues(state: &State, group: &Group, at: &ArchiveRef) -> bool {
     let is_current = backup::store::current(state, &group.region).is_some_and(|s| s.name == at.store);
     let newest = wal_archive::of(state, &group.name).last();
     is_current
-        && recorded.is_none_or(|recorded: u64| recorded == at.system_identifier)
+        && (recorded.is_none_or(|recorded: u64| recorded == at.system_identifier) || is_taken_over(state, at))
         && newest.is_none_or(|newest| (at.epoch, at.wal_key) >= (newest.at.epoch, newest.at.wal_key))
+}
+
+/// Whether a recovery was giving the archive's group the lost server that wrote this archive.
+fn is_taken_over(state: &State, at: &ArchiveRef) -> bool {
+    let into_group = state.evacuations.values().filter(|recovery| recovery.target() == Some(&at.group));
+    let mut servers = into_group.filter_map(|recovery| recovery.server.as_ref());
+    servers.any(|server| server.archive.system_identifier == at.system_identifier)
 }
 
 /// Extends an archive to the time of its last file, if that file is newer than the archive's last report.

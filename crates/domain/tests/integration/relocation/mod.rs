@@ -3,5 +3,6 @@
 pub mod evacuation;
 pub mod move_tenant;
 pub mod online;
+mod second_loss;
 mod unknown_databases;
 pub mod upgrade;

@@ -123,6 +123,22 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
 }
 
 #[test]
+fn an_undone_reclaim_keeps_a_tenant_that_the_registry_knew() {
+    let mut world = restored();
+    let unfinished = std::sync::Arc::make_mut(world.state.tenants.get_mut(&tenant(2)).unwrap());
+    unfinished.status = reeve_domain::tenant::Status::Provisioning;
+    start(&mut world, recovery(Method::Archive, None), &[1]).unwrap();
+    finish(&mut world);
+    let first = start_reclaim(&mut world, 2).unwrap();
+    world.fail_at(&first, Goal::LoadDatabase, "NO_SPACE");
+    assert_eq!(world.op(&first).status, Status::Undone);
+    assert_eq!(world.state.tenants[&tenant(2)].placement.group, name("vn-1"));
+    let second = start_reclaim(&mut world, 2).unwrap();
+    assert_eq!(world.finish(&second), Status::Done);
+    assert!(world.state.tenants[&tenant(2)].has_database());
+}
+
+#[test]
 fn a_tenant_stays_deleted_only_if_a_marker_or_the_archive_shows_its_deletion() {
     let cases: [(&str, &[u64], &str); 4] = [
         (DELETED, &[1], "cho-ray Server Deleted { is_erased: false }"),

@@ -1,0 +1,55 @@
+//! Checks that the store could bring the recovered fleet back after another loss.
+
+use std::time::{Duration, Instant};
+
+use reeve_client::v1::{self, Evacuation};
+
+use crate::commands::backup::store;
+use crate::failure::Failure;
+use crate::session::Session;
+
+const REGISTRY_BACKUP_WAIT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(250);
+
+/// Waits for a backup of the registry from after the recoveries. Warns about each backup that the store still lacks.
+pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &str) {
+    let ends = recoveries.iter().filter_map(|recovery| recovery.end_time);
+    let Some(ended) = ends.map(|time| (time.seconds, time.nanos)).max() else {
+        return;
+    };
+    admin.say("waiting for a backup of the recovered registry");
+    if !wait_for_registry_backup(admin, ended).await.unwrap_or(false) {
+        admin.complain(
+            "warning: no backup of the registry from after the recovery was found in the store; see `reeve status`",
+        );
+    }
+    if !has_base_backup(admin, group).await.unwrap_or(false) {
+        admin.complain(&format!(
+            "warning: {group} has reported no base backup yet. If {group} is lost before its first base backup, the \
+             writes since this recovery are lost; see `reeve backup base ls`"
+        ));
+    }
+}
+
+/// Returns false if no store gets a backup from after `ended` (seconds and nanoseconds) in time.
+async fn wait_for_registry_backup(admin: &Session, ended: (i64, i32)) -> Result<bool, Failure> {
+    let began = Instant::now();
+    loop {
+        let stores = store::list(admin).await?.stores;
+        let statuses: Vec<_> = stores.into_iter().filter_map(|store| store.registry_backups).collect();
+        let mut times = statuses.iter().filter_map(|status| status.newest_time);
+        if times.any(|time| (time.seconds, time.nanos) >= ended) {
+            return Ok(true);
+        }
+        if statuses.is_empty() || began.elapsed() > REGISTRY_BACKUP_WAIT {
+            return Ok(false);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn has_base_backup(admin: &Session, group: &str) -> Result<bool, Failure> {
+    let request = v1::ListBaseBackupsRequest { group: group.to_owned(), read: None };
+    let listed = admin.api()?.backups().list_base_backups(admin.ask(request)).await?.into_inner();
+    Ok(listed.archives.iter().any(|archive| archive.current && !archive.base_backups.is_empty()))
+}

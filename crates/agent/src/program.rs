@@ -149,8 +149,7 @@ fn start() -> anyhow::Result<()> {
         }
         Some(AgentCommand::Check) if !is_external => {
             let postgres = &layered.config.postgres;
-            let checking =
-                reeve_host::installation::check_programs(postgres.bin_dir.as_deref(), &postgres.data_dir);
+            let checking = reeve_host::pitr::check_programs(postgres.bin_dir.as_deref(), &postgres.data_dir);
             runtime.block_on(checking).map(|found| println!("{found}")).map_err(anyhow::Error::from)
         }
         Some(AgentCommand::Check) => runtime

@@ -151,7 +151,7 @@ pub const VERBS: &[Verb] = &[
     verb("group switchover", Destroys, ITEM),
     verb("group failover", Destroys, ITEM),
     verb("group pause", Changes, ITEM),
-    verb("group resume", Changes, ITEM),
+    verb("group resume", Destroys, ITEM),
     verb("group history", Reads, LIST).columns(),
     verb("group durability", Changes, ITEM),
     verb("group lease", Changes, ITEM),

@@ -38,23 +38,7 @@ pub(crate) async fn find(bin_dir: Option<&Path>, version: Option<&str>) -> Resul
     }
 }
 
-/// Checks that PostgreSQL is installed, with a pgBackRest that supports it. Returns both versions, for the user.
-pub async fn check_programs(bin_dir: Option<&Path>, data_dir: &Path) -> Result<String, Error> {
-    let version = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
-    let bin_dir = find(bin_dir, version.as_deref().map(str::trim)).await?;
-    let postgres = major_version(&bin_dir).await?.unwrap_or_default();
-    let Ok(output) = Command::new("pgbackrest").arg("version").output().await else {
-        return Err(Error::permanent(
-            "NO_POSTGRES",
-            "pgbackrest was not found; install the package pgbackrest",
-        ));
-    };
-    let pgbackrest = String::from_utf8_lossy(&output.stdout);
-    crate::pitr::check_pgbackrest_version(&pgbackrest, postgres.parse().unwrap_or(0))?;
-    Ok(format!("PostgreSQL {postgres} and {} are installed", pgbackrest.trim()))
-}
-
-async fn major_version(bin_dir: &Path) -> std::io::Result<Option<String>> {
+pub(crate) async fn major_version(bin_dir: &Path) -> std::io::Result<Option<String>> {
     let output = Command::new(bin_dir.join("postgres")).arg("--version").output().await?;
     // "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
     let text = String::from_utf8_lossy(&output.stdout);

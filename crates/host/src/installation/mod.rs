@@ -1,7 +1,7 @@
 //! PostgreSQL as it is installed on this machine: its programs, its OS user, and its folders and files.
 
 pub(crate) mod auto_conf;
-mod binaries;
+pub(crate) mod binaries;
 pub(crate) mod control_file;
 mod data_dir;
 pub mod emergency_psql;
@@ -21,7 +21,6 @@ use reeve_database::marks::SUPERUSER;
 use reeve_database::server::connector::{Connector, Programs, Transport};
 use tokio::process::Command;
 
-pub use self::binaries::check_programs;
 use self::os_user::OsUser;
 use self::settings::HostSettings;
 

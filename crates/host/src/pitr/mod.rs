@@ -17,6 +17,7 @@ mod databases;
 mod keep;
 mod listing;
 mod pgbackrest;
+mod programs;
 mod recover;
 mod replace;
 pub(crate) mod reverted;
@@ -26,8 +27,8 @@ mod store_check;
 mod wal;
 mod writer;
 
-pub(crate) use self::config::check_version as check_pgbackrest_version;
 pub use self::pgbackrest::check_program as check_pgbackrest;
+pub use self::programs::check_programs;
 pub(crate) use self::wal::stop_archiving;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@
 //! A change to a tenant, such as a new allowlist, is first stored in the operation. The tenant's row is updated only
 //! after the change has taken effect. Until then the row keeps the old values, so an undo can read them from the row.
 
+mod accept;
 mod executor;
 pub mod plan;
 pub mod plan_queue;
@@ -23,6 +24,7 @@ pub(crate) mod task;
 
 use serde::{Deserialize, Serialize};
 
+pub use accept::Accept;
 pub(crate) use executor::has_lost_its_standby;
 pub use executor::{Executor, Progress, assigned_to, check_supported, supports};
 pub use queue::{

@@ -143,8 +143,9 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     not_ready(&mut evaluation, seen.census, &explained, now);
     transaction_ids(&mut evaluation, state, seen, now);
     stuck(&mut evaluation, state);
-    for (group, details) in supervise::stalled(state, seen.liveness, now) {
-        evaluation.say_each(Kind::MoveStalled, group.as_str(), &details);
+    for (group, moves) in supervise::stalled(state, seen.liveness, now) {
+        let all: Vec<_> = moves.into_iter().map(|(tenant, detail)| Occurrence::of(tenant, detail)).collect();
+        evaluation.say_each(Kind::MoveStalled, group.as_str(), &all);
     }
     for ((kind, channel), details) in migrations::evaluate(state, now) {
         evaluation.say_each(kind, channel.as_str(), &details);

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{Phase, switch};
 use crate::group::liveness::AgentLiveness;
-use crate::ids::Stamp;
+use crate::ids::{Stamp, TenantId};
 use crate::machine::operation::{Goal, Operation};
 use crate::machine::state::State;
-use crate::monitoring::alert::Occurrence;
 use crate::values::Name;
 
 /// During a hold, clients delay new transactions. A hold ends when its agent has not renewed it for this long.
@@ -75,13 +74,14 @@ pub(crate) fn count_attempt(state: &State, at: Stamp, operation: &mut Operation)
     Some(FOLLOW_ATTEMPTS_MAX)
 }
 
-/// The moves that are currently making no progress towards their switch, by source group.
+/// The moves that are currently making no progress towards their switch, by source group. Each entry has the
+/// move's tenant and a description of the problem.
 pub(crate) fn stalled<'a>(
     state: &'a State,
     liveness: &AgentLiveness,
     now: Stamp,
-) -> BTreeMap<&'a Name, Vec<Occurrence>> {
-    let mut found: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
+) -> BTreeMap<&'a Name, Vec<(&'a TenantId, String)>> {
+    let mut found: BTreeMap<&Name, Vec<_>> = BTreeMap::new();
     for operation in state.begun_operations() {
         let Some((from, _)) = super::groups(operation).filter(|_| super::is_following(operation)) else {
             continue;
@@ -98,7 +98,7 @@ pub(crate) fn stalled<'a>(
             Some(_) => continue,
         };
         let detail = format!("{} of {} {what}", operation.id, operation.tenant);
-        found.entry(from).or_default().push(Occurrence::of(&operation.tenant, detail));
+        found.entry(from).or_default().push((&operation.tenant, detail));
     }
     found
 }

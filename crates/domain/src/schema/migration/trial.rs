@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::restore::differences::Accept;
 use crate::ids::{Stamp, TenantId};
+use crate::machine::operation::Accept;
 use crate::machine::operation::task::{self, NewTask, Task, Workflow};
 use crate::machine::operation::{Executor, Goal, Kind, Operation};
 use crate::machine::refusal::Refusal;

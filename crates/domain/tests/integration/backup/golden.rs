@@ -277,6 +277,14 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.PlanMove", Backup::PlanMove(online::order(operation(), online::EVERY_OPTION))),
         ("Backup.Switch", online::switch_request(true)),
         (
+            "Backup.Reclaim",
+            Backup::Reclaim(Box::new(Reclaim {
+                create: cluster().order(7, "hue", "vn", None),
+                group: name("vn-1"),
+                accept_differences: Accept::Nothing,
+            })),
+        ),
+        (
             "Backup.SetMoveHold",
             Backup::SetMoveHold(SetHold {
                 agent: name("vn-1"),
@@ -332,11 +340,6 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         databases: [TenantId::from_random(1)].into(),
         leftovers: [TenantId::from_random(2)].into(),
     }));
-    let reclaim = Reclaim {
-        create: cluster().order(7, "hue", "vn", None),
-        group: name("vn-1"),
-        accept_differences: Accept::Nothing,
-    };
     replaced.result = Some(StepResult::ServerReplaced(Stamp(1_000)));
     commands.extend([
         ("Backup.AddStore.copy_of", Command::Backup(Backup::AddStore(copy("far", "vn", "vn")))),
@@ -348,7 +351,6 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("Backup.MakeCopy.LatestTime", Command::Backup(super::mask::make_copy(1, 7, Point::LatestTime))),
         ("ReportStep.ServerReplaced", Command::ReportStep(replaced)),
         ("ReportStep.ArchiveListed", Command::ReportStep(listed)),
-        ("Backup.Reclaim", Command::Backup(Backup::Reclaim(Box::new(reclaim)))),
         ("DeleteTenant.skip_backup", Command::DeleteTenant(delete)),
         ("DeleteTenant.skip_drill", Command::DeleteTenant(undrilled)),
         ("ReportMember.steps", Command::ReportMember(ReportMember { agent: name("vn-1"), facts })),

@@ -33,7 +33,7 @@ pub fn archive(state: &State, from: &Archive, sees: &dyn Fn(&TenantId) -> bool) 
         passed_drill: from.drills.passed.as_ref().map(|passed| v1::TimeDrill {
             tenant_slug: slug(&passed.tenant),
             time: Some(time::timestamp(passed.at)),
-            took: Some(time::duration(Duration::from_millis(passed.took_ms))),
+            duration: Some(time::duration(Duration::from_millis(passed.took_ms))),
             data_time: Some(time::timestamp(passed.data_time)),
             error: String::new(),
         }),

@@ -70,7 +70,7 @@ impl From<v1::WalArchive> for Archive {
         let drill = |drill: v1::TimeDrill| Drill {
             tenant: drill.tenant_slug,
             time: time(drill.time),
-            took_ms: drill.took.map(ago_ms),
+            took_ms: drill.duration.map(ago_ms),
             data_time: time(drill.data_time),
             error: drill.error,
         };

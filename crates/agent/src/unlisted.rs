@@ -84,21 +84,21 @@ impl UnlistedCheck {
         Ok(self.unlisted.iter().map(finding).collect())
     }
 
-    /// Checks whether the registry knows the databases of the tenants in `closed`. These tenants have no HBA rules.
-    pub(crate) async fn check_closed(
+    /// Checks whether the registry knows the databases of the `omitted` tenants, which its admission list lacks.
+    pub(crate) async fn check_omitted(
         &mut self,
         server: &Server,
         api: &Api,
-        closed: &[String],
+        omitted: &[String],
     ) -> Result<Vec<ObservedFinding>, Error> {
-        if closed.is_empty() {
+        if omitted.is_empty() {
             self.unknown.clear();
             return Ok(Vec::new());
         }
-        let names: Vec<String> = sqlx::query_scalar(EXISTING).bind(closed).fetch_all(server).await?;
+        let names: Vec<String> = sqlx::query_scalar(EXISTING).bind(omitted).fetch_all(server).await?;
         match unknown(api, &names).await {
             Ok(unknown) => self.unknown = unknown,
-            Err(error) => debug!(%error, "the registry was not asked about closed databases"),
+            Err(error) => debug!(%error, "the registry was not asked about unknown databases"),
         }
         self.unknown.retain(|name| names.contains(name));
         let finding = |name: &String| {
@@ -123,10 +123,10 @@ async fn unlisted(api: &Api, replaced: &[String]) -> Result<BTreeSet<String>, Er
     Ok(unlisted)
 }
 
-async fn unknown(api: &Api, closed: &[String]) -> Result<BTreeSet<String>, Error> {
+async fn unknown(api: &Api, omitted: &[String]) -> Result<BTreeSet<String>, Error> {
     let mut unknown = BTreeSet::new();
-    for names in closed.chunks(UNLISTED_QUERY_MAX) {
-        let request = GetAdmissionRequest { closed_databases: names.to_vec(), ..Default::default() };
+    for names in omitted.chunks(UNLISTED_QUERY_MAX) {
+        let request = GetAdmissionRequest { omitted_databases: names.to_vec(), ..Default::default() };
         unknown.extend(ask(api, request).await?.unknown_databases);
     }
     Ok(unknown)

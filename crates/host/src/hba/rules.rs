@@ -274,6 +274,11 @@ impl HbaRules {
         self.wanted.lock().get(tenant).cloned()
     }
 
+    /// Whether the registry's latest admission list omits the tenant. False until a list has arrived.
+    pub fn is_unlisted(&self, tenant: &TenantId) -> bool {
+        disk::lock(&self.writer).listed.as_ref().is_some_and(|listed| !listed.contains_key(tenant))
+    }
+
     /// The ranges that a tenant with this allowlist may connect from. An empty allowlist means the default ranges.
     /// The addresses of the agent's own probes are always included.
     pub fn allowed_ranges(&self, listed: &[Cidr]) -> Vec<Cidr> {

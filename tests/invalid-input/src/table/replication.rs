@@ -68,14 +68,14 @@ pub(super) fn specs() -> Vec<RpcSpec> {
         RpcSpec {
             call: "AgentService/GetAdmission",
             who: Caller::Agent,
-            base: json!({"replaced_databases": ["t_000000000001_old_0123456789abcdef"], "closed_databases": ["t_000000000001"]}),
+            base: json!({"replaced_databases": ["t_000000000001_old_0123456789abcdef"], "omitted_databases": ["t_000000000001"]}),
             ends: BaselineOutcome::Done,
             fields: vec![
                 ("replaced_databases", FieldKind::Many(1_000)),
                 // The registry ignores a name that does not look like the name of a replaced database.
                 ("replaced_databases[]", FieldKind::Text(|_| true)),
-                ("closed_databases", FieldKind::Many(1_000)),
-                ("closed_databases[]", FieldKind::Text(|_| true)),
+                ("omitted_databases", FieldKind::Many(1_000)),
+                ("omitted_databases[]", FieldKind::Text(|_| true)),
             ],
         },
         RpcSpec {

@@ -209,12 +209,12 @@ impl IsolationChecker {
             let tenants = &known | &self.tenants.departed();
             let unlisted = schedule.unlisted.check(server, api, &self.plan.allowed, &tenants);
             found.extend(unlisted.await?);
-            let mut closed: Vec<String> = Vec::new();
-            if self.hosting.own().is_some() {
-                closed.extend(idle.iter().filter(|id| !self.hosting.has_rules(id)).map(ToString::to_string));
-                closed.retain(|name| !self.plan.allowed.databases.contains(name));
+            let mut omitted: Vec<String> = Vec::new();
+            if let Some(host) = self.hosting.own() {
+                omitted.extend(idle.iter().filter(|id| host.hba().is_unlisted(id)).map(ToString::to_string));
+                omitted.retain(|name| !self.plan.allowed.databases.contains(name));
             }
-            found.extend(schedule.unlisted.check_closed(server, api, &closed).await?);
+            found.extend(schedule.unlisted.check_omitted(server, api, &omitted).await?);
         }
         for tenant in schedule.round_robin.next(&idle, self.plan.databases_of(known.len())) {
             match check_database(&self.hosting, &self.plan.allowed, &tenant, tenant.as_str()).await {

@@ -107,7 +107,7 @@ pub(crate) async fn admission(
 ) -> Result<v1::GetAdmissionResponse, Status> {
     let agent = calling_agent(call)?;
     for (field, names) in
-        [("replaced_databases", &wire.replaced_databases), ("closed_databases", &wire.closed_databases)]
+        [("replaced_databases", &wire.replaced_databases), ("omitted_databases", &wire.omitted_databases)]
     {
         if names.len() > backup::UNLISTED_QUERY_MAX {
             let why = format!("has more than {} names", backup::UNLISTED_QUERY_MAX);
@@ -116,7 +116,7 @@ pub(crate) async fn admission(
     }
     let state = read(ctx, call).await?;
     let group = group_of(&state, &agent)?;
-    let mut unknown = wire.closed_databases;
+    let mut unknown = wire.omitted_databases;
     unknown.retain(|name| {
         reeve_domain::TenantId::parse(name)
             .is_ok_and(|id| unknown_databases::is_unknown_on(&state, &group.name, &id))

@@ -5,6 +5,7 @@ use reeve_domain::TenantId;
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::reclaim::{self, Reclaim};
+use reeve_domain::tenant::{ALLOWLIST_MAX, CLAIMS_MAX};
 use reeve_proto::v1;
 use tonic::Status;
 
@@ -25,6 +26,14 @@ pub(super) async fn start(
         "must be a database's name such as t_0123456789ab, from `reeve status` or `reeve group progress`";
     let id = TenantId::parse(&wire.database).map_err(|_| BadField::new("database", why))?;
     let named = parse::name_or_none("group", &wire.group)?;
+    // The slug is one of the tenant's claims.
+    let lists = [
+        ("claims", wire.claims.len(), CLAIMS_MAX - 1),
+        ("allowlist_cidrs", wire.allowlist_cidrs.len(), ALLOWLIST_MAX),
+    ];
+    if let Some((field, got, max)) = lists.into_iter().find(|(_, got, max)| got > max) {
+        return Err(BadField::new(field, format!("has {got}; at most {max} are allowed")).into());
+    }
     let mut wanted = convert::reclaimed_from_wire(wire)?;
     let permit = handler.fleet_permit(call)?;
     let state = ctx.read(call, ReadConsistency::Linearizable).await?.state;

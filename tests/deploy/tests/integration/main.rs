@@ -9,5 +9,6 @@ mod kubernetes;
 mod monitoring;
 mod packages;
 mod recover;
+mod reverted;
 mod setup;
 mod upgrade;

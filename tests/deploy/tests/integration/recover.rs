@@ -2,12 +2,13 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::{free_ports, program};
 use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::fixture::service::postmaster;
 use crate::fixture::{list, run, text, wait};
@@ -18,54 +19,23 @@ const TENANTS: [(&str, u32); 2] = [("bach-mai", 250), ("cho-ray", 100)];
 
 #[test]
 fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
-    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
-    let (_, old_machine) = machine()?;
-    let key = user.json(&format!("setup --store store {old_machine}"))?["root_key"].take();
-    let (start, end) = text(&key).split_at(32);
-    fs::write(at("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
-
-    fs::create_dir(at("migrations"))?;
-    fs::write(at("migrations/V1__patients.sql"), "CREATE TABLE patient (number integer);")?;
-    user.ok("schema push app migrations")?;
-    let mut ids = Vec::new();
-    for (slug, _) in TENANTS {
-        user.ok(&format!("tenant create {slug} --region local --channel app --domain {slug}.example"))?;
-        ids.push(user.json(&format!("resolve {slug}"))?["tenant_id"].take());
-    }
-    user.ok("cluster join-token --role service --name portal --out portal.token")?;
-    user.ok("cluster enroll --token-file portal.token --name portal --dir portal")?;
-    wait("the first base backup", || window_is_open(&user))?;
+    let ids = set_up(&user)?;
 
     // While the old machine runs, a recovery lists the tenants but refuses to begin.
     let (port, new_machine) = machine()?;
     let elsewhere = new_machine.replace("--dir home", "--dir other");
     let too_early = format!("recover store --key-file pasted.key {elsewhere}");
-    wait("a registry backup with the tenants and the service", || {
-        let output = user.command(&format!("{too_early} --dry-run -o json"))?.output()?;
-        let report: Value = serde_json::from_slice(&output.stdout)?;
-        ensure!(states(&report) == ["not_recovered"; 2], "{report}");
-        ensure!(list(&report["services"]).any(|service| service == "portal"), "{report}");
-        Ok(())
-    })?;
+    wait_for_registry_backup(&user, &too_early)?;
     user.fails(&too_early, 4, "an old registry node")?;
     ensure!(!at("other").exists());
 
     // These rows are newer than the base backup, and than the archive's end in the registry's backup.
     for (slug, rows) in TENANTS {
-        sql(&user, slug, &format!("INSERT INTO patient SELECT generate_series(1, {rows})"))?;
+        fill(&user, slug, rows)?;
     }
-    let mut switch = Command::new(program("reeve-agent")?);
-    switch.arg("--config").arg(at("home/agent/agent.toml"));
-    switch.args(["psql", "--reason", "test", "--", "-Atq", "-c", "SELECT pg_walfile_name(pg_switch_wal())"]);
-    let segment = run(&mut switch)?.lines().last().context("no segment")?.to_owned();
-    wait("the rows in the archive", || {
-        let found = run(Command::new("find").arg(at("store")).args(["-name", &format!("{segment}-*.zst")]))?;
-        ensure!(!found.is_empty(), "{segment} is not archived");
-        Ok(())
-    })?;
+    archive_wal(&user, "instances")?;
     destroy(&at("home"))?;
     fs::remove_dir_all(at("config"))?;
     fs::rename(at("store"), at("Moved"))?;
@@ -89,10 +59,7 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
         "--nodes 127.0.0.1:{port} --ca portal/root.crt --cert portal/client.crt --key portal/client.key"
     );
     for ((slug, rows), id) in TENANTS.into_iter().zip(ids) {
-        ensure!(
-            sql(&user, slug, "SELECT count(*) FROM patient")? == rows.to_string(),
-            "{slug} has lost rows"
-        );
+        has_rows(&user, slug, rows)?;
         let found = user.json(&format!("resolve {slug}.example {portal}"))?;
         ensure!(found["tenant_id"] == id && found["group"] == "local-2", "{found}");
     }
@@ -108,6 +75,147 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     wait("the new agent's audit records", || Ok(fs::metadata(at("Moved/audit/members/local-2"))?))?;
     ensure!(!at("store").exists(), "something was written to the store's old path");
     Ok(())
+}
+
+#[test]
+fn a_second_loss_before_the_new_group_has_backups_loses_no_tenant() -> Result<()> {
+    let dir = test_folder()?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    set_up(&user)?;
+    let (_, options) = machine()?;
+    let recover = format!("recover store --key-file pasted.key {options}");
+    wait_for_registry_backup(&user, &recover.replace("--dir home", "--dir other"))?;
+    for (slug, rows) in TENANTS {
+        fill(&user, slug, rows)?;
+    }
+    archive_wal(&user, "instances")?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+    let before_first_loss = backup_folders(&at("store"));
+
+    let report = user.json(&recover)?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+    ensure!(states(&report) == ["recovered"; 2] && report["group"] == "local-2", "{report}");
+    // Remove whatever the new group has had time to back up, so that only the first group's archive has the rows.
+    for folder in backup_folders(&at("store")) {
+        if !before_first_loss.contains(&folder) {
+            fs::remove_dir_all(folder)?;
+        }
+    }
+
+    let report = user.json(&recover)?;
+    ensure!(states(&report) == ["recovered"; 2] && report["group"] == "local-3", "{report}");
+    for (slug, rows) in TENANTS {
+        has_rows(&user, slug, rows)?;
+    }
+
+    // The alert about a silent agent has a grace period. Stop the new agent and wait for its alert. The lost groups'
+    // agents have been silent for longer, so their alerts would be open by then.
+    let agent = fs::read_to_string(at("home/reeve-agent.pid"))?;
+    run(Command::new("sh").args(["-c", &format!("kill {}", agent.trim())]))?;
+    let problems = wait("the alert about the stopped agent", || {
+        let problems = server_problems(&user)?;
+        let is_alert = |what: &String| what.starts_with("AgentSilent") && what.contains("local-3");
+        ensure!(problems.iter().any(is_alert), "{problems:?}");
+        Ok(problems)
+    })?;
+    ensure!(problems.iter().all(|what| what.contains("local-3")), "a lost group is reported: {problems:?}");
+    Ok(())
+}
+
+pub fn test_folder() -> Result<TempDir> {
+    let dir = tempfile::tempdir()?;
+    // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
+    fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
+    Ok(dir)
+}
+
+/// Sets up a machine in `home`, with a store in `store` and a copy of the root key in `pasted.key`. Creates the
+/// tenants and then the service `portal`, and waits for the first base backup. Returns the tenants' ids.
+pub fn set_up(user: &User) -> Result<Vec<Value>> {
+    let (_, options) = machine()?;
+    let key = user.json(&format!("setup --store store {options}"))?["root_key"].take();
+    let (start, end) = text(&key).split_at(32);
+    fs::write(user.0.join("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
+
+    fs::create_dir(user.0.join("migrations"))?;
+    fs::write(user.0.join("migrations/V1__patients.sql"), "CREATE TABLE patient (number integer);")?;
+    user.ok("schema push app migrations")?;
+    let mut ids = Vec::new();
+    for (slug, _) in TENANTS {
+        user.ok(&format!("tenant create {slug} --region local --channel app --domain {slug}.example"))?;
+        ids.push(user.json(&format!("resolve {slug}"))?["tenant_id"].take());
+    }
+    user.ok("cluster join-token --role service --name portal --out portal.token")?;
+    user.ok("cluster enroll --token-file portal.token --name portal --dir portal")?;
+    wait("the first base backup", || window_is_open(user))?;
+    Ok(ids)
+}
+
+/// Waits until a dry run of the command `recover` lists the tenants and the service. The old machine must be running.
+fn wait_for_registry_backup(user: &User, recover: &str) -> Result<()> {
+    wait("a registry backup with the tenants and the service", || {
+        let output = user.command(&format!("{recover} --dry-run -o json"))?.output()?;
+        let report: Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(states(&report) == ["not_recovered"; 2], "{report}");
+        ensure!(list(&report["services"]).any(|service| service == "portal"), "{report}");
+        Ok(())
+    })
+}
+
+/// Inserts those of the numbers from 1 to `rows` that the tenant's table lacks.
+pub fn fill(user: &User, tenant: &str, rows: u32) -> Result<()> {
+    let missing = format!("SELECT generate_series(1, {rows}) EXCEPT SELECT number FROM patient");
+    sql(user, tenant, &format!("INSERT INTO patient {missing}"))?;
+    Ok(())
+}
+
+pub fn has_rows(user: &User, tenant: &str, rows: u32) -> Result<()> {
+    let count = sql(user, tenant, "SELECT count(*) FROM patient")?;
+    ensure!(count == rows.to_string(), "{tenant} has {count} rows instead of {rows}");
+    Ok(())
+}
+
+/// Ends the current WAL segment, and waits until the store has that segment somewhere below the folder `folder`.
+pub fn archive_wal(user: &User, folder: &str) -> Result<()> {
+    let mut switch = Command::new(program("reeve-agent")?);
+    switch.arg("--config").arg(user.0.join("home/agent/agent.toml"));
+    switch.args(["psql", "--reason", "test", "--", "-Atq", "-c", "SELECT pg_walfile_name(pg_switch_wal())"]);
+    let segment = run(&mut switch)?.lines().last().context("no segment")?.to_owned();
+    let pattern = format!("*/{folder}/*/{segment}-*.zst");
+    wait("the rows in the archive", || {
+        let found = run(Command::new("find").arg(user.0.join("store")).arg("-path").arg(&pattern))?;
+        ensure!(!found.is_empty(), "{segment} is not archived in {folder}");
+        Ok(())
+    })
+}
+
+/// The folders of a store's WAL archives and of its tenants' backups.
+fn backup_folders(store: &Path) -> Vec<PathBuf> {
+    let mut found = subfolders(&store.join("instances"));
+    for tenant in subfolders(&store.join("tenants")) {
+        found.extend(subfolders(&tenant));
+    }
+    found
+}
+
+/// Returns an empty list if `folder` does not exist.
+fn subfolders(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
+}
+
+/// What `reeve status` reports about groups and about silent agents.
+fn server_problems(user: &User) -> Result<Vec<String>> {
+    let output = user.command("status -o json")?.output()?;
+    let status: Value = serde_json::from_slice(&output.stdout)?;
+    let mut problems = Vec::new();
+    for check in list(&status["checks"]) {
+        let found = list(&check["found"]).map(|finding| text(&finding["what"]).to_owned());
+        problems.extend(found.filter(|what| check["name"] == "groups" || what.starts_with("AgentSilent")));
+    }
+    Ok(problems)
 }
 
 /// The node's port, and the options for a machine in the folder `home` whose ports are free.

@@ -117,7 +117,7 @@ impl User<'_> {
     }
 
     /// Stops the agent and then the node, and waits until each has exited.
-    fn stop(&self) {
+    pub fn stop(&self) {
         let script = "for file in home/reeve-agent.pid home/reeve-registry.pid; do
             pid=$(cat $file) && rm $file && kill $pid || continue
             while grep -qsa reeve /proc/$pid/cmdline; do sleep 0.1; done

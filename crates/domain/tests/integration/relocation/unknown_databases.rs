@@ -125,8 +125,10 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
 #[test]
 fn an_undone_reclaim_keeps_a_tenant_that_the_registry_knew() {
     let mut world = restored();
-    let unfinished = std::sync::Arc::make_mut(world.state.tenants.get_mut(&tenant(2)).unwrap());
+    // Edit a clone, because a clone does not keep the row's cached hash.
+    let mut unfinished = world.state.tenant(&tenant(2)).unwrap().clone();
     unfinished.status = reeve_domain::tenant::Status::Provisioning;
+    world.state.tenants.insert(tenant(2), unfinished.into());
     start(&mut world, recovery(Method::Archive, None), &[1]).unwrap();
     finish(&mut world);
     let first = start_reclaim(&mut world, 2).unwrap();

@@ -52,6 +52,18 @@ pub(super) const CODES: &[Row] = &[
         "Try another time, or restore a backup. For a lost group, add --from-backups.",
     ),
     (
+        "DATABASE_EXISTS",
+        "The target server already has a database of this tenant, which may hold newer data. Reeve does not \
+         replace that database.",
+        "Use that database with `reeve tenant reclaim`, or save its rows and drop it, or recover the tenant on \
+         another group.",
+    ),
+    (
+        "DATABASE_MISSING",
+        "`reeve tenant reclaim` found no complete database of that name on the group's server.",
+        "Check the database's name and the group in `reeve status` or `reeve group progress`.",
+    ),
+    (
         "NOT_IN_ARCHIVE",
         "The group was lost so soon after the tenant arrived that the WAL archive has no complete copy of \
          the tenant's database.",

@@ -284,8 +284,10 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
         // Two concurrent connections show that none of the budget was leaked.
         let (one, two) = (HOSPITALS[polls % 3], HOSPITALS[(polls + 1) % 3]);
         let whole = async {
-            let (one, two) = (pool(&service, one).await?, pool(&service, two).await?);
-            let _both = (one.acquire().await?, two.acquire().await?);
+            // Hold the first connection before asking for the second pool. A pool with no connection in use is idle,
+            // and opening the second pool may evict it.
+            let _first = pool(&service, one).await?.acquire().await?;
+            let _second = pool(&service, two).await?.acquire().await?;
             anyhow::Ok(())
         };
         whole.await.with_context(|| format!("the budget is not fully available after {polls} polls"))?;

@@ -5,6 +5,7 @@
 //! `replication`.
 
 pub mod admission;
+pub mod agent_name;
 pub mod config;
 pub(crate) mod cordon;
 pub mod encryption;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::{Args, Subcommand, value_parser};
 use reeve_client::v1;
+use reeve_domain::group::agent_name;
 use reeve_domain::values::{Cidr, Name};
 use toml::{Table, toml};
 
@@ -69,7 +70,7 @@ pub struct NodeArgs {
 
 #[derive(Debug, Args)]
 pub struct AgentArgs {
-    /// The agent's name; by default the first part of the host name
+    /// The agent's name; by default the first part of the host name, or ip-10-0-0-1 for an IP address
     #[arg(long, value_parser = name)]
     name: Option<String>,
     /// The region that the host is in
@@ -270,10 +271,12 @@ fn first_node(
 
 async fn agent(args: &AgentArgs, session: &Session) -> Result<Invitation, Failure> {
     let common = &args.common;
-    let name = args.name.clone().or_else(|| name_from(&common.host)).ok_or_else(|| {
-        let why = format!("no valid name can be derived from {}", common.host);
-        Failure::usage("the agent needs a name", why).fix("add --name NAME")
-    })?;
+    let name = args.name.clone().or_else(|| agent_name::of_host(&common.host).map(String::from)).ok_or_else(
+        || {
+            let why = format!("no valid name can be derived from {}", common.host);
+            Failure::usage("the agent needs a name", why).fix("add --name NAME")
+        },
+    )?;
     let agent = NewAgent {
         bin_dir: None,
         group: args.group.clone().unwrap_or_else(|| name.clone()),
@@ -387,12 +390,6 @@ impl NewAgent {
         });
         settings
     }
-}
-
-/// An agent's default name: the first part of its host's name.
-pub(super) fn name_from(host: &str) -> Option<String> {
-    let label = host.split('.').next().filter(|_| host.parse::<IpAddr>().is_err());
-    name(label?).ok()
 }
 
 async fn existing(group: &str, session: &Session) -> Result<Option<Group>, Failure> {

@@ -19,6 +19,7 @@ use anyhow::Context as _;
 use clap::{Args, value_parser};
 use reeve_bootstrap::{AdvertisedAddresses, ListenAddresses};
 use reeve_client::v1;
+use reeve_domain::group::agent_name;
 use reeve_domain::values::Cidr;
 use rustix::process::geteuid;
 use toml::{Table, Value, toml};
@@ -157,9 +158,14 @@ impl Machine {
         self.allow.is_empty()
     }
 
-    /// The agent's default name.
+    /// The agent's default name. The registry lets an agent share the node's host only if the agent is named after it.
     pub(crate) fn agent_name(&self) -> String {
-        invite::name_from(&self.host).unwrap_or_else(|| "db1".to_owned())
+        agent_name::of_host(&self.host).map_or_else(|| "db1".to_owned(), String::from)
+    }
+
+    /// The name for the first agent of a new group, in a cluster where a lost agent may have the default name.
+    pub(crate) fn agent_name_in(&self, group: &str) -> String {
+        agent_name::of_group_on_host(group, &self.host).map_or_else(|| group.to_owned(), String::from)
     }
 
     /// The folder in which a command may keep files of its own: `--dir`, or the configuration's folder.

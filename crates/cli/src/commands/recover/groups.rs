@@ -60,7 +60,7 @@ pub(super) async fn recover(
     let target = forecast.new_group.as_str();
     if !lost.is_empty() {
         admin.say(&format!("starting PostgreSQL as the new group {target}"));
-        machine.start_agent(admin, target, forecast.region.as_str(), target).await?;
+        machine.start_agent(admin, &machine.agent_name_in(target), forecast.region.as_str(), target).await?;
     }
     let mut evacuations = Vec::new();
     for (group, now) in lost {

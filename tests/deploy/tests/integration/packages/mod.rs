@@ -1,15 +1,17 @@
 //! Installs the packages on three sandboxed hosts that run systemd, and follows the installation guide.
 
-use std::ffi::OsString;
+mod single_machine;
+mod systemd;
+
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::fixture::sandbox::{Network, Sandbox, bind, clean_env};
-use crate::fixture::{back_up_and_restore, replicated, repo, run, skip, text, three_voters, tool, wait};
+use self::systemd::with_packages;
+use crate::fixture::sandbox::{Sandbox, bind, clean_env};
+use crate::fixture::{back_up_and_restore, replicated, repo, run, text, three_voters, wait};
 
 /// The maximum number of `reeve` commands that the guide may need between installing the packages and having the first
 /// tenant.
@@ -22,23 +24,8 @@ const STATE: &str = "/usr/lib/postgresql/*/bin/pg_controldata /var/lib/reeve-age
 
 #[test]
 fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Result<()> {
-    let (Some(network), Some(_)) = (Network::create()?, tool("cargo-deb")?) else {
-        return Ok(());
-    };
-    let Some(cgroup) = Cgroup::create()? else {
-        return Ok(skip("it needs a writable cgroup2 hierarchy")?);
-    };
-    network.test(|network| {
+    with_packages(|network, boot| {
         let packages = network.dir().join("packages");
-        let programs = reeve_local::program("reeve")?.with_file_name("");
-        let mut package = Command::new(repo("scripts/package.sh"));
-        run(package
-            .arg("--programs")
-            .arg(programs)
-            .arg("--out")
-            .arg(&packages))?;
-
-        let boot = |number: usize| boot(network, number, &cgroup.0);
         let mut hosts = (1..=3).map(boot).collect::<Result<Vec<_>>>()?;
         for host in &hosts {
             // Unpack and configure in separate steps, as apt does. Between them apt configures PostgreSQL, which
@@ -54,12 +41,9 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         reeve_dev_onboards_a_tenant(&laptop)?;
         reeve_dev_onboards_a_tenant(&hosts[0])?;
 
-        setup_gives_a_tenant(&boot(4)?)?;
         follow_the_guide(&laptop, &hosts)?;
         let reeve = |words: &str| {
-            Ok::<Value, anyhow::Error>(serde_json::from_str(
-                &laptop.sh(&format!("reeve {words} -o json"))?,
-            )?)
+            Ok::<Value, anyhow::Error>(serde_json::from_str(&laptop.sh(&format!("reeve {words} -o json"))?)?)
         };
         let healthy = || {
             wait("three voters", || three_voters(&reeve("cluster status")?))?;
@@ -137,37 +121,6 @@ fn index_of(agent: &str) -> Result<usize> {
     Ok(agent.trim_start_matches("db").parse::<usize>()? - 1)
 }
 
-/// Starts systemd with only the packages' units and empty targets, so that none of this machine's services runs.
-fn boot(network: &Network, number: usize, cgroup: &Path) -> Result<Sandbox> {
-    let dir = network.dir().join(format!("n{number}-units"));
-    let (vendor, local) = (dir.join("vendor"), dir.join("local"));
-    fs::create_dir_all(vendor.join("service.d"))?;
-    fs::create_dir_all(&local)?;
-    let backups = network.dir().join("backups");
-    fs::create_dir_all(&backups)?;
-    for target in ["sysinit", "basic", "network-online", "multi-user", "shutdown"] {
-        fs::write(vendor.join(format!("{target}.target")), "[Unit]\nDefaultDependencies=no\n")?;
-    }
-    let log = "[Service]\nStandardOutput=append:/var/log/services.log\nEnvironment=LLVM_PROFILE_FILE=/dev/null\n\
-         Environment=REEVE_AGENT_HEALTH__MIN_FREE_DISK=1MB\n";
-    fs::write(vendor.join("service.d/log.conf"), log)?;
-    let mut options: Vec<OsString> = vec!["--cgroup".into(), cgroup.join(number.to_string()).into()];
-    options.extend(bind(vendor, "/usr/lib/systemd/system", false));
-    options.extend(bind(local, "/etc/systemd/system", false));
-    options.extend(bind(network.dir().join("packages"), "/packages", true));
-    options.extend(bind(backups, "/mnt/backups", false));
-    let systemd = "container=sandbox SYSTEMD_GENERATOR_PATH=/nonexistent \
-                   setpriv --bounding-set -sys_module,-sys_time,-sys_boot,-sys_rawio \
-                   /usr/lib/systemd/systemd --system --unit=multi-user.target";
-    let command = [clean_env(), systemd.split(' ').map(str::to_owned).collect()].concat();
-    let names = [format!("n{number}"), format!("n{number}.example"), format!("db{number}.example")];
-    let host = network.start(&names, &options, &command)?;
-    wait("systemd", || host.sh("systemctl is-active multi-user.target"))?;
-    // Container images have a `policy-rc.d` that stops packages from restarting services. Remove it.
-    host.sh("rm -f /usr/sbin/policy-rc.d")?;
-    Ok(host)
-}
-
 /// Stops all services in the order of a real shutdown, and leaves systemd running.
 fn shut_down(host: &Sandbox) -> Result<()> {
     host.sh("systemctl start shutdown.target").map(drop)
@@ -181,28 +134,6 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
         until grep -qsx 'current = .dev.' dev.toml; do kill -0 $! || { cat dev.log; exit 1; }; sleep 0.2; done
         reeve tenant create first --region vn --channel ehr";
     host.sh(script).map(drop)
-}
-
-/// Runs `reeve setup` as sudo would, and then works as the ordinary user who called sudo.
-fn setup_gives_a_tenant(host: &Sandbox) -> Result<()> {
-    host.sh(
-        "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb
-        mkdir -p /home && useradd --create-home reeve-user
-        umask 077
-        for run in first repeated; do SUDO_USER=reeve-user reeve setup --store /mnt/backups/single; done
-        cd /home/reeve-user
-        setpriv --reuid reeve-user --regid reeve-user --clear-groups env HOME=$PWD bash -euc '
-            mkdir migrations && echo \"CREATE TABLE patient (name text);\" >migrations/V1__patients.sql
-            reeve schema push app migrations
-            reeve tenant create acme --region local --channel app
-            reeve psql acme -- -c \"TABLE patient\"
-            reeve backup create acme
-            reeve host invite node n9.example --dry-run'",
-    )?;
-    wait("the node's writes to the store", || {
-        host.sh("cd /mnt/backups/single && ls audit/marker registry/*.snapshot")
-    })?;
-    shut_down(host)
 }
 
 /// Runs the guide's commands for separate hosts. The test's stand-in for `ssh` enters a host's sandbox as root.
@@ -230,26 +161,4 @@ fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
         laptop.init()?
     );
     run(Command::new("bash").args(["-euo", "pipefail", "-c", &script])).map(drop)
-}
-
-/// A new child of this process's cgroup. The systemd of each sandboxed host manages a cgroup inside it.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn create() -> Result<Option<Cgroup>> {
-        let mounts = fs::read_to_string("/proc/self/mounts")?;
-        let mount =
-            mounts.lines().find(|line| line.contains(" cgroup2 ")).and_then(|line| line.split(' ').nth(1));
-        let own = fs::read_to_string("/proc/self/cgroup")?;
-        let own = own.lines().find_map(|line| line.strip_prefix("0::"));
-        let path =
-            mount.zip(own).map(|(mount, own)| format!("{mount}{own}/reeve-test-{}", std::process::id()));
-        Ok(path.filter(|path| fs::create_dir(path).is_ok()).map(|path| Cgroup(path.into())))
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        let _ = run(Command::new("find").arg(&self.0).args(["-depth", "-type", "d", "-delete"]));
-    }
 }

@@ -1,0 +1,117 @@
+//! Tests `reeve setup` and `reeve recover` with the packages' users and systemd units.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::systemd::{destroy, with_packages};
+use crate::fixture::sandbox::Sandbox;
+use crate::fixture::{list, run, text, wait};
+
+const INSTALL: &str =
+    "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb
+    mkdir -p /home && useradd --create-home reeve-user";
+/// Runs the command that follows as sudo would, on a hardened host.
+const SUDO: &str = "umask 077; SUDO_USER=reeve-user";
+const STORE: &str = "/mnt/backups/single";
+/// Each tenant and its number of rows.
+const TENANTS: [(&str, u32); 2] = [("acme", 100), ("globex", 250)];
+
+#[test]
+fn three_commands_give_a_tenant_and_one_command_recovers_it_on_another_machine() -> Result<()> {
+    with_packages(|network, boot| {
+        let old = boot(1)?;
+        old.sh(INSTALL)?;
+        let setup = format!("{SUDO} reeve setup --store {STORE}");
+        old.sh(&setup)?;
+        as_user(&old, "mkdir migrations; echo 'CREATE TABLE patient (n int);' >migrations/V1__patients.sql")?;
+        as_user(&old, "reeve schema push app migrations")?;
+        for (slug, _) in TENANTS {
+            as_user(&old, &format!("reeve tenant create {slug} --region local --channel app"))?;
+        }
+        as_user(
+            &old,
+            "reeve cluster join-token --role service --name portal --out portal.token
+            reeve cluster enroll --token-file portal.token --name portal --dir portal",
+        )?;
+        wait_for_base_backup(&old, "local-1")?;
+        as_user(&old, "reeve backup create acme; reeve host invite node n9.example --dry-run")?;
+        let repeated: Value = serde_json::from_str(&old.sh(&format!("{setup} -o json"))?)?;
+        let key = text(&repeated["root_key"]);
+
+        // These rows are newer than the base backup and the tenant's backup, so only the WAL archive has them.
+        for (slug, rows) in TENANTS {
+            sql(&old, slug, &format!("INSERT INTO patient SELECT generate_series(1, {rows})"))?;
+        }
+        wait_until_the_store_has_everything(&old)?;
+        destroy(network, old, 1)?;
+
+        // The new machine has the lost machine's host name, but its services have other user ids.
+        let new = boot(1)?;
+        new.sh("usermod --uid 4321 postgres; useradd --user-group --uid 4322 reeve")?;
+        new.sh(INSTALL)?;
+        new.sh(&format!("echo {key} >/root/root.key"))?;
+        new.sh(&format!("{SUDO} reeve recover {STORE} --key-file /root/root.key"))?;
+        for (slug, rows) in TENANTS {
+            let count = sql(&new, slug, "SELECT count(*) FROM patient")?;
+            ensure!(count == rows.to_string(), "{slug} has {count} rows instead of {rows}");
+        }
+        as_user(&new, "reeve backup create acme")?;
+        wait_for_base_backup(&new, "local-2")?;
+        wait("a status without problems", || has_no_problem(&new))?;
+        new.sh("systemctl is-enabled reeve-registry && systemctl is-enabled reeve-agent").map(drop)
+    })
+}
+
+/// Runs a shell script as the ordinary user who called sudo.
+fn as_user(host: &Sandbox, script: &str) -> Result<String> {
+    let user = "setpriv --reuid reeve-user --regid reeve-user --clear-groups \
+                env --chdir /home/reeve-user HOME=/home/reeve-user bash -euc";
+    run(host.command()?.args(user.split(' ')).arg(script))
+}
+
+fn sql(host: &Sandbox, tenant: &str, statement: &str) -> Result<String> {
+    as_user(host, &format!("reeve psql {tenant} -- -Atq -c '{statement}'"))
+}
+
+fn wait_for_base_backup(host: &Sandbox, group: &str) -> Result<()> {
+    let manifest = format!("ls {STORE}/instances/{group}.*/backup/reeve/*F/backup.manifest");
+    wait("a base backup", || {
+        host.sh(&manifest)?;
+        let backups: Value = serde_json::from_str(&as_user(host, "reeve backup ls acme -o json")?)?;
+        ensure!(backups["summary"]["window"]["closed_reason"] == "", "{backups}");
+        Ok(())
+    })
+}
+
+/// Waits until the store has the current WAL segment, and a registry backup with the service `portal`. That service
+/// was enrolled after the tenants were created, so the backup has the tenants too.
+fn wait_until_the_store_has_everything(host: &Sandbox) -> Result<()> {
+    let switched = host.sh("setpriv --reuid postgres --regid postgres --clear-groups \
+         reeve-agent --config /etc/reeve/agent.toml psql --reason test -- \
+         -Atq -c 'SELECT pg_walfile_name(pg_switch_wal())'")?;
+    let segment = switched.lines().last().context("no segment")?;
+    wait("the rows in the archive", || {
+        host.sh(&format!("find {STORE}/instances -name '{segment}-*.zst' | grep ."))
+    })?;
+    wait("a registry backup with the tenants", || {
+        // The dry run prints its report, and then fails because this machine still runs.
+        let dry_run =
+            format!("reeve recover {STORE} --key-file /etc/reeve/root.key --dry-run -o json || true");
+        let report: Value = serde_json::from_str(&host.sh(&dry_run)?)?;
+        ensure!(list(&report["services"]).any(|service| service == "portal"), "{report}");
+        Ok(())
+    })
+}
+
+/// Checks `reeve status`. A slow disk is accepted, because other tests share this machine's disk.
+fn has_no_problem(host: &Sandbox) -> Result<()> {
+    let status: Value = serde_json::from_str(&as_user(host, "reeve status -o json || true")?)?;
+    let problems: Vec<&Value> = list(&status["checks"])
+        .flat_map(|check| list(&check["found"]))
+        .filter(|found| found["level"] != "note")
+        .collect();
+    let is_only_slow =
+        !problems.is_empty() && problems.iter().all(|found| found.to_string().contains("RegistrySlowFsync"));
+    ensure!(status["passed"] == true || is_only_slow, "{status}");
+    Ok(())
+}

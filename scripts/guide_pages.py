@@ -98,8 +98,6 @@ TENANT_IN_USE = (
         },
         before={
             "--time 2026": "eventually can_restore_now",
-            # The page has just added a store, and the new archive's first base backup must end first.
-            "base create": "eventually reeve backup base create vn-1 --dry-run",
             "tenant undelete": "reeve tenant unhold cho-ray && reeve tenant delete cho-ray --confirm cho-ray",
             "--out cho-ray.dump": "rm cho-ray.dump",
         },

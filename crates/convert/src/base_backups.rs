@@ -78,6 +78,7 @@ pub fn orders(from: &Bases) -> v1::BaseBackupOrders {
         full_after: if from.needs_replacement() { from.newest_at_damage.clone() } else { String::new() },
         create: from.create.pending().unwrap_or(0),
         verify: from.verify.pending().unwrap_or(0),
+        damaged_segments: from.damaged_segments.iter().cloned().collect(),
     }
 }
 
@@ -111,6 +112,7 @@ fn outcome_from_wire(field: &str, wire: &v1::BaseBackupOutcome) -> Result<Outcom
         error: Some(error).filter(|error| !error.is_empty()),
         intact: labels_from_wire(field, &wire.intact)?,
         damaged: labels_from_wire(field, &wire.damaged)?,
+        damaged_segments: labels_from_wire(field, &wire.damaged_segments)?,
     })
 }
 
@@ -125,6 +127,6 @@ fn labels_from_wire(field: &str, labels: &[String]) -> Result<Vec<String>, BadFi
 fn check_count(field: &str, count: usize) -> Result<(), BadField> {
     match count <= BASES_MAX {
         true => Ok(()),
-        false => Err(BadField::new(field, format!("must have at most {BASES_MAX} base backups"))),
+        false => Err(BadField::new(field, format!("must have at most {BASES_MAX} entries"))),
     }
 }

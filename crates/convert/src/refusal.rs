@@ -75,7 +75,7 @@ pub fn reason(refusal: &Refusal) -> Reason {
         Refusal::RolloutNotFound(_) => Reason::RolloutNotFound,
         Refusal::MaintenanceNotFound(_) => Reason::MaintenanceNotFound,
         Refusal::StreamNotFound(_) => Reason::StreamNotFound,
-        Refusal::CaState(_) => Reason::WrongState,
+        Refusal::CaState(_) | Refusal::ArchiveNotReported(_) => Reason::WrongState,
         Refusal::RolloutState { .. } => Reason::WrongState,
         Refusal::AgentTooOld { .. } => Reason::AgentTooOld,
     }

@@ -16,7 +16,7 @@ const SEGMENT_NAME_BYTES: usize = 24;
 pub fn window(state: &State, tenant: &TenantId, now: Stamp) -> v1::RestoreWindow {
     let parts = window::including_former(state, tenant, now);
     let ranges = |is_confirmed: bool| {
-        let chosen = parts.iter().filter(|part| part.is_confirmed == is_confirmed);
+        let chosen = parts.iter().filter(|part| part.is_confirmed == is_confirmed && !part.is_damaged);
         joined(chosen.map(|part| part.range).collect())
     };
     v1::RestoreWindow {

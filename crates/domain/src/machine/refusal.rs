@@ -215,6 +215,9 @@ pub enum Refusal {
     /// No such maintenance run.
     #[error("no maintenance run {0}; `reeve maintain ls` lists them")]
     MaintenanceNotFound(String),
+    /// The group must begin a new WAL archive, and its primary has not reported that archive yet.
+    #[error("the primary of group {0} has not reported its new WAL archive yet")]
+    ArchiveNotReported(Name),
 }
 
 impl Refusal {

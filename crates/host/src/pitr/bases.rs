@@ -1,11 +1,13 @@
 //! Follows the registry's orders about base backups: tells the writer when a full backup is wanted, verifies the
 //! repository, and keeps the results for the next report.
 
+use std::collections::BTreeSet;
+
 use reeve_convert::time::from_micros;
 use reeve_database::Error;
 use reeve_domain::backup::wal_archive::bases::BASES_MAX;
 use reeve_proto::v1::{BaseBackup, BaseBackupList, BaseBackupOrders, BaseBackupOutcome, BaseBackupReport};
-use reeve_storage::backup::pgbackrest::damage::Verified;
+use reeve_storage::backup::wal::Segment;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
@@ -28,8 +30,13 @@ impl Bases {
     /// Takes the registry's current orders. Returns whether they may need a base backup that is not running yet.
     pub(super) fn follow(&mut self, orders: BaseBackupOrders) -> bool {
         let has_new_damage = !orders.full_after.is_empty() && orders.full_after != self.orders.full_after;
+        let has_other_gaps = orders.damaged_segments != self.orders.damaged_segments;
         self.orders = orders;
-        has_new_damage || self.open_request().is_some()
+        has_new_damage || has_other_gaps || self.open_request().is_some()
+    }
+
+    pub(super) fn damaged_segments(&self) -> Vec<Segment> {
+        self.orders.damaged_segments.iter().filter_map(|name| Segment::parse(name)).collect()
     }
 
     /// The number of the request for a full backup, unless that backup has ended.
@@ -66,10 +73,13 @@ impl Bases {
         }
     }
 
-    /// Collects the result of a finished verification, and starts a requested one in the background.
-    pub(super) fn verify_if_due(&mut self, pgbackrest: &PgBackRest) {
-        if let Some(Ok(outcome)) = self.verifying.try_join_next() {
-            self.report.verified = Some(outcome);
+    /// Collects the result of a finished verification, and starts a requested one in the background. Returns whether
+    /// a verification has just finished.
+    pub(super) fn verify_if_due(&mut self, pgbackrest: &PgBackRest) -> bool {
+        let finished = self.verifying.try_join_next().and_then(Result::ok);
+        let has_finished = finished.is_some();
+        if has_finished {
+            self.report.verified = finished;
         }
         let request = self.orders.verify;
         if self.verifying.is_empty() && request > number_of(self.report.verified.as_ref()) {
@@ -80,6 +90,7 @@ impl Bases {
                 outcome.unwrap_or_else(|error| failed(request, &error))
             });
         }
+        has_finished
     }
 }
 
@@ -95,34 +106,64 @@ fn failed(request: u64, error: &Error) -> BaseBackupOutcome {
 /// a second pass finds it too, and the repository can be listed after each pass.
 async fn verify(pgbackrest: &PgBackRest, request: u64) -> Result<BaseBackupOutcome, Error> {
     let mut bases = pgbackrest.bases().await?;
-    let mut found = Verified { valid: Vec::new(), invalid_segments: u64::MAX };
-    for _ in 0..2 {
-        let pass = pgbackrest.verify().await?;
-        // Leave out the base backups that expired during the pass.
-        let remaining = pgbackrest.bases().await?;
-        bases.retain(|base| remaining.contains(base));
-        found.valid.extend(pass.valid);
-        found.invalid_segments = found.invalid_segments.min(pass.invalid_segments);
-        if found.invalid_segments == 0 && bases.iter().all(|base| found.valid.contains(&base.label)) {
-            break;
-        }
+    let mut found = Pass::run(pgbackrest, &mut bases).await?;
+    if found.wal_error().is_some() || bases.iter().any(|base| !found.valid.contains(&base.label)) {
+        found.confirm(Pass::run(pgbackrest, &mut bases).await?);
     }
     let labels = bases.into_iter().rev().take(BASES_MAX).map(|base| base.label);
     let (intact, damaged): (Vec<String>, Vec<String>) = labels.partition(|label| found.valid.contains(label));
-    let error = match found.invalid_segments {
-        0 => String::new(),
-        count => format!("{count} WAL segments are damaged, and no restore can replay past them"),
-    };
+    let error = found.wal_error().unwrap_or_default();
     if !(damaged.is_empty() && error.is_empty()) {
-        warn!(?damaged, segments = found.invalid_segments, "the verification found damage");
+        warn!(?damaged, wal = error, "the verification found damage");
     }
-    Ok(BaseBackupOutcome { request, error, intact, damaged })
+    let damaged_segments = found.damaged.iter().rev().take(BASES_MAX).map(Segment::to_string).collect();
+    Ok(BaseBackupOutcome { request, error, intact, damaged, damaged_segments })
+}
+
+/// What one pass over the repository found.
+struct Pass {
+    /// The labels of the intact base backups.
+    valid: Vec<String>,
+    /// How many segments pgBackRest counted as damaged.
+    damaged_count: u64,
+    damaged: BTreeSet<Segment>,
+    missing: BTreeSet<Segment>,
+}
+
+impl Pass {
+    /// Also removes from `bases` the base backups that expired during the pass.
+    async fn run(pgbackrest: &PgBackRest, bases: &mut Vec<Base>) -> Result<Pass, Error> {
+        let verified = pgbackrest.verify().await?;
+        let listing = pgbackrest.list().await?;
+        bases.retain(|base| listing.bases.contains(base));
+        Ok(Pass {
+            valid: verified.valid,
+            damaged_count: verified.invalid_segments,
+            damaged: verified.damaged_segments,
+            missing: listing.continuity.missing.into_iter().collect(),
+        })
+    }
+
+    /// Keeps only the damage that the second pass has found too.
+    fn confirm(&mut self, second: Pass) {
+        self.damaged_count = self.damaged_count.min(second.damaged_count);
+        self.damaged.retain(|segment| second.damaged.contains(segment));
+        self.missing.retain(|segment| second.missing.contains(segment));
+        self.valid.extend(second.valid);
+    }
+
+    fn wal_error(&self) -> Option<String> {
+        let (damaged, missing) = (self.damaged_count, self.missing.len());
+        let newest = self.damaged.iter().chain(&self.missing).max();
+        let newest = newest.map(|segment| format!("; the newest is {segment}")).unwrap_or_default();
+        (damaged > 0 || missing > 0).then(|| {
+            format!("no restore can replay past {damaged} damaged and {missing} missing WAL segments{newest}")
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use reeve_storage::backup::wal::Segment;
-
     use super::*;
 
     fn base(label: &str) -> Base {
@@ -143,6 +184,35 @@ mod tests {
         assert!(bases.follow(orders.clone()) && !bases.follow(orders));
         assert!(bases.wants_full(&["1F", "1F_2D", "1F_3D"].map(base)));
         assert!(!bases.wants_full(&["1F", "1F_2D", "4F"].map(base)));
+    }
+
+    #[test]
+    fn a_change_of_the_damaged_segments_causes_one_listing() {
+        let mut bases = Bases::default();
+        let segment = Segment { timeline: 1, number: 5 };
+        let orders = BaseBackupOrders { damaged_segments: vec![segment.to_string()], ..Default::default() };
+        assert!(bases.follow(orders.clone()) && !bases.follow(orders));
+        assert_eq!(bases.damaged_segments(), [segment]);
+        assert!(bases.follow(BaseBackupOrders::default()));
+    }
+
+    #[test]
+    fn only_wal_that_fails_in_both_passes_counts() {
+        let segments = |numbers: &[u64]| -> BTreeSet<Segment> {
+            numbers.iter().map(|&number| Segment { timeline: 1, number }).collect()
+        };
+        let pass = |damaged: &[u64], missing: &[u64]| Pass {
+            valid: Vec::new(),
+            damaged_count: damaged.len() as u64,
+            damaged: segments(damaged),
+            missing: segments(missing),
+        };
+        let mut found = pass(&[3, 7], &[5]);
+        found.confirm(pass(&[3], &[5, 6]));
+        let error = found.wal_error().unwrap();
+        assert!(error.contains("1 damaged and 1 missing") && error.ends_with("05"), "{error}");
+        found.confirm(pass(&[], &[]));
+        assert_eq!(found.wal_error(), None);
     }
 
     #[test]

@@ -120,6 +120,12 @@ impl Run {
         (self.first_number()..=self.last.number).rev().map(|number| history.segment(number))
     }
 
+    /// The segment in which a replay ended at `lsn`, unless the replay reached the run's last segment.
+    pub(super) fn unfinished(&self, history: &History, lsn: u64) -> Option<Segment> {
+        let number = lsn / SEGMENT_BYTES;
+        (number < self.last.number).then(|| history.segment(number))
+    }
+
     fn first_number(&self) -> u64 {
         self.bases.first().map_or(self.last.number, |base| base.start.number)
     }
@@ -184,6 +190,14 @@ mod tests {
         assert_eq!(runs(&bases, &present, &history, (3, 5)), "2..3, no 3/4");
         present.push((3, 4));
         assert_eq!(runs(&bases, &present, &history, (3, 5)), "2..5");
+    }
+
+    #[test]
+    fn a_replay_is_unfinished_until_it_reaches_the_last_segment() {
+        let (run, history) =
+            (Run { bases: Vec::new(), last: segment((1, 8)), gap: None }, History::parse(1, ""));
+        let ends = [0x500_2068, 0x800_0100, 0x900_0000].map(|lsn| run.unfinished(&history, lsn));
+        assert_eq!(ends, [Some(segment((1, 5))), None, None]);
     }
 
     #[test]

@@ -76,7 +76,9 @@ impl PgBackRest {
     ///
     /// If a segment is missing from the repository but is still in `pg_wal`, this function archives it first. That
     /// happens after a failover, for the segments that the former primary had not archived yet.
-    pub(super) async fn list_own(&self, archived: Segment) -> Result<Listing, Error> {
+    ///
+    /// The `damaged` segments count as missing.
+    pub(super) async fn list_own(&self, archived: Segment, damaged: &[Segment]) -> Result<Listing, Error> {
         let wal = self.host.settings().data_dir.join("pg_wal");
         let text = History::file_name(archived.timeline)
             .map(|name| std::fs::read_to_string(wal.join(name)))
@@ -100,6 +102,9 @@ impl PgBackRest {
                 info!(%segment, "archived a WAL segment that was missing");
                 segments.insert(*segment);
             }
+        }
+        for segment in damaged {
+            segments.remove(segment);
         }
         Ok(Listing::new(&info, &segments, listing.history, Some(archived)))
     }

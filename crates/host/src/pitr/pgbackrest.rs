@@ -135,8 +135,10 @@ impl PgBackRest {
     /// Reads every base backup and WAL segment.
     pub(super) async fn verify(&self) -> Result<Verified, Error> {
         let mut output = String::new();
-        let ran = self.execute(&damage::VERIFY, "off", FILE_TIMEOUT, |line| output += line).await;
-        let unreadable = || archive_error(format!("pgbackrest verify failed: {}", summary(&output)));
+        let ran = self.execute(&damage::VERIFY, "info", FILE_TIMEOUT, |line| output += line).await;
+        // The result follows the log, and begins with the stanza's name.
+        let result = output.rfind("stanza: ").map_or("", |start| &output[start..]);
+        let unreadable = || archive_error(format!("pgbackrest verify failed: {}", summary(result)));
         Verified::parse(&output).ok_or_else(|| ran.err().unwrap_or_else(unreadable))
     }
 

@@ -19,6 +19,7 @@ use reeve_proto::v1::{
 use reeve_storage::backup::clock::{self, Check};
 use reeve_storage::backup::pgbackrest::replay::Stop;
 use reeve_storage::backup::pgbackrest::restore_args;
+use reeve_storage::backup::wal::Segment;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::warn;
@@ -181,7 +182,7 @@ impl Recovery<'_> {
         self.progress.begin("reading the WAL archive", 0, "");
         let repository = name_of(self.repository);
         let listing = match mark {
-            Some(mark) => self.pgbackrest.list_own(mark.segment).await?,
+            Some(mark) => self.pgbackrest.list_own(mark.segment, &[]).await?,
             None => self.pgbackrest.list().await?,
         };
         let own = self.host.installation().major_version().await?;
@@ -408,7 +409,15 @@ impl Recovery<'_> {
             self.progress.begin("replaying WAL", 0, "");
             let stop = self.reachable(stop, listing, run).await?;
             match slot.replay(self.host, listing.history.timeline, stop, self.progress).await {
+                // PostgreSQL takes a damaged record for the end of the WAL, and silently loses the later commits.
+                Ok(()) if matches!(stop, Stop::End) => {
+                    return match run.unfinished(&listing.history, slot.replayed_lsn) {
+                        Some(segment) => Err(damaged_wal(segment, slot.last_commit)),
+                        None => Ok(()),
+                    };
+                }
                 Ok(()) => return Ok(()),
+                Err(Failure::Unreadable(segment)) => return Err(damaged_wal(segment, None)),
                 Err(Failure::Panic(why)) if !only.is_empty() => {
                     warn!(why, "replay failed without the other databases; restoring all of them");
                     only.clear();
@@ -458,11 +467,26 @@ fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     archive_error(why).for_good()
 }
 
-fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
+/// The value of `--time` that restores as much as a replay that ended early.
+fn latest_target(last_commit: Option<i64>) -> String {
     // Replay stops only at a commit that is later than its target. So the latest usable target is one microsecond
     // before the last commit.
     let latest = last_commit.and_then(|micros| Timestamp::from_microsecond(micros - 1).ok());
-    let latest = latest.map_or("and an earlier time".to_owned(), |time| time.to_string());
+    latest.map_or("and an earlier time".to_owned(), |time| time.to_string())
+}
+
+fn damaged_wal(segment: Segment, last_commit: Option<i64>) -> Error {
+    let latest = latest_target(last_commit);
+    let why = format!(
+        "replay ended early, because WAL segment {segment} is damaged. If the group is running, run `reeve backup \
+         base verify`, which causes a new base backup. Otherwise put an intact file back, add --from-backups, or \
+         give up the later commits with --time {latest}"
+    );
+    Error::permanent("WAL_MISSING", why)
+}
+
+fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
+    let latest = latest_target(last_commit);
     let why = format!(
         "{gap} is not in the store, although later segments are. Put the missing file back, restore a backup \
          (for a lost group, add --from-backups), or give up the later commits with --time {latest}"
@@ -490,8 +514,6 @@ async fn watch_disk(host: &Host) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use reeve_storage::backup::wal::Segment;
-
     use super::*;
 
     #[test]

@@ -12,6 +12,7 @@ use reeve_database::progress::Progress;
 use reeve_database::server::connect;
 use reeve_database::server::connector::Transport;
 use reeve_database::{Error, Server};
+use reeve_storage::backup::pgbackrest::damage;
 use reeve_storage::backup::pgbackrest::replay::{self, Stop};
 use reeve_storage::backup::wal::Segment;
 use rustix::process::{Pid, Signal, kill_process};
@@ -77,6 +78,8 @@ pub struct Slot {
 pub enum Failure {
     /// The WAL ends before the target.
     TargetNotReached,
+    /// A segment's file in the store cannot be decrypted or decompressed.
+    Unreadable(Segment),
     /// Replay crashed. That can happen when only some of the databases were restored.
     Panic(String),
     Other(Error),
@@ -273,6 +276,9 @@ fn failure(log: &str) -> Failure {
     let first = |level: &str| log.lines().find_map(|line| Some(summary(line.split_once(level)?.1)));
     if log.contains(replay::TARGET_NOT_REACHED) {
         return Failure::TargetNotReached;
+    }
+    if let Some(segment) = damage::unreadable_segment(log) {
+        return Failure::Unreadable(segment);
     }
     if let Some(why) = first("PANIC: ") {
         return Failure::Panic(why);

@@ -188,14 +188,17 @@ impl Writer {
         if self.bases.follow(self.repository.bases.clone().unwrap_or_default()) {
             self.list_soon();
         }
-        self.bases.verify_if_due(&pgbackrest);
+        // Only a listing reports a missing segment, so list the repository after each verification.
+        if self.bases.verify_if_due(&pgbackrest) {
+            self.list_soon();
+        }
         let Some(mark) = self.mark(&pgbackrest).await? else {
             return Ok(());
         };
         // Do not list while a backup runs. A backup ends by deleting expired backups and WAL, and a listing at that
         // moment would find gaps.
         if self.backup.is_empty() && self.listed.is_none_or(|at| at.elapsed() >= LIST_EVERY) {
-            let listing = pgbackrest.list_own(mark.segment).await?;
+            let listing = pgbackrest.list_own(mark.segment, &self.bases.damaged_segments()).await?;
             let now = jiff::Timestamp::now().as_microsecond();
             self.contents = Some(self.contents_of(&pgbackrest, &listing, now).await?);
             self.listed = Some(Instant::now());

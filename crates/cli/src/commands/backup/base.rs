@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use reeve_client::v1;
 use reeve_client::v1::base_backup::State;
+use tokio::time::Instant;
 
 use super::base_views::{Archive, Archives};
 use crate::args::dry_run::{DryRunArgs, tell};
@@ -29,7 +30,7 @@ pub(super) enum Verb {
     Create(JobArgs),
     /// Read a group's base backups and WAL back, and check every file
     #[command(
-        after_help = "Examples:\n  reeve backup base verify vn-1\n\nThe command exits with 10 if it finds a damaged base backup. The primary then takes a new one."
+        after_help = "Examples:\n  reeve backup base verify vn-1\n\nThe command exits with 10 if it finds a damaged base backup, or damaged or missing WAL. The primary then takes a new base backup if it needs one."
     )]
     Verify(JobArgs),
 }
@@ -68,17 +69,43 @@ async fn create(args: JobArgs, session: &Session) -> Result<(), Failure> {
         group: group.clone(),
         validate_only: args.trial.dry_run,
     };
+    let began = Instant::now();
+    if !(args.no_wait || args.trial.dry_run) {
+        let stopped = |exit: Exit| {
+            let why = format!("the primary of group {group} has not reported its new WAL archive");
+            Failure::new(exit, not_done.clone(), why).fix("check the primary with `reeve status`")
+        };
+        until_stopped(session, began, wait_for_archive(session, &request), stopped).await?;
+    }
     let response = session.api()?.backups().create_base_backup(session.ask(request)).await;
     let asked = response.map_err(refused(not_done.clone()))?.into_inner().archive.unwrap_or_default();
     let job: JobOf = |archive| archive.creation.clone().unwrap_or_default();
     let Some(ended) =
-        follow(session, &args, &format!("take a full base backup of {group}"), asked, job).await?
+        follow(session, &args, began, &format!("take a full base backup of {group}"), asked, job).await?
     else {
         return Ok(());
     };
     match job(&ended).error.as_str() {
         "" => session.print(&Archive::from(ended)),
         error => Err(Failure::error(not_done, error).fix("correct the cause, and run this command again")),
+    }
+}
+
+/// Waits while the group's primary has not reported its new archive, as happens just after a change of store. The
+/// requests are dry runs, because the registry would remember the refusal of a real request.
+async fn wait_for_archive(session: &Session, request: &v1::CreateBaseBackupRequest) -> Result<(), Failure> {
+    let mut is_announced = false;
+    loop {
+        let dry_run = v1::CreateBaseBackupRequest { validate_only: true, ..request.clone() };
+        let response = session.api()?.backups().create_base_backup(session.ask(dry_run)).await;
+        if response.err().and_then(|status| Failure::from(status).reason) != Some(v1::ErrorReason::WrongState)
+        {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            session.say(&format!("waiting for the primary of {} to begin its WAL archive", request.group));
+        }
+        tokio::time::sleep(POLL).await;
     }
 }
 
@@ -94,11 +121,14 @@ async fn verify(args: JobArgs, session: &Session) -> Result<(), Failure> {
     let asked = response.into_inner().archive.unwrap_or_default();
     let job: JobOf = |archive| archive.verification.clone().unwrap_or_default();
     let Some(ended) =
-        follow(session, &args, &format!("verify the base backups of {group}"), asked, job).await?
+        follow(session, &args, Instant::now(), &format!("verify the base backups of {group}"), asked, job)
+            .await?
     else {
         return Ok(());
     };
-    let error = job(&ended).error;
+    let v1::BaseBackupJob { error, end_time, .. } = job(&ended);
+    // A verification that has found a base backup intact could read the store, so its error is about the WAL.
+    let is_complete = ended.base_backups.iter().any(|base| base.verify_time == end_time);
     let damaged = ended.base_backups.iter().filter(|base| base.state() == State::Damaged);
     let damaged: Vec<String> = damaged.map(|base| base.label.clone()).collect();
     session.print(&Archive::from(ended))?;
@@ -107,10 +137,16 @@ async fn verify(args: JobArgs, session: &Session) -> Result<(), Failure> {
         let what = format!("group {group} has damaged base backups");
         return Err(Failure::new(Exit::Found, what, damaged.join(", ")).fix(fix));
     }
-    match error.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::error(format!("the archive of {group} did not pass the verification"), error)
-            .fix(format!("check the store. If WAL is damaged, run `reeve backup base create {group}`"))),
+    match (error.is_empty(), is_complete) {
+        (true, _) => Ok(()),
+        (false, true) => {
+            Err(Failure::new(Exit::Found, format!("the WAL archive of {group} has a gap"), error)
+                .fix("see `reeve explain WalSegmentMissing`"))
+        }
+        (false, false) => {
+            Err(Failure::error(format!("the base backups of {group} were not verified"), error)
+                .fix("check the store, and run this command again"))
+        }
     }
 }
 
@@ -119,19 +155,27 @@ async fn list(session: &Session, group: &str) -> Result<v1::ListBaseBackupsRespo
     Ok(session.api()?.backups().list_base_backups(session.ask(request)).await?.into_inner())
 }
 
-/// The group that the user named, or else the only group that archives WAL.
+/// The group that the user named, or else the only group that archives WAL, or else the only group that is not fenced.
 async fn group_of(args: &JobArgs, session: &Session) -> Result<String, Failure> {
     if let Some(group) = &args.group {
         return Ok(group.clone());
     }
     let archives = list(session, "").await?.archives.into_iter();
-    let groups: Vec<String> = archives.filter(|one| one.current).map(|one| one.group).collect();
+    let mut groups: Vec<String> = archives.filter(|one| one.current).map(|one| one.group).collect();
+    // Just after a change of store, no primary has reported the archive that it writes.
+    if groups.is_empty() {
+        let request = session.ask(v1::ListGroupsRequest::default());
+        let all = session.api()?.groups().list_groups(request).await?.into_inner().groups;
+        groups.extend(all.into_iter().filter(|group| !group.fenced).map(|group| group.name));
+    }
     match groups.as_slice() {
         [only] => Ok(only.clone()),
-        [] => Err(Failure::new(Exit::NotFound, "no group archives WAL", "")
-            .fix("add a store with `reeve backup store add`, and wait for the first base backup")),
+        [] => {
+            Err(Failure::new(Exit::NotFound, "no group is in use", "")
+                .fix("`reeve group ls` shows the groups"))
+        }
         several => {
-            Err(Failure::usage("several groups archive WAL", several.join(", ")).fix("name one of them"))
+            Err(Failure::usage("there are several groups", several.join(", ")).fix("name one of them"))
         }
     }
 }
@@ -141,6 +185,7 @@ async fn group_of(args: &JobArgs, session: &Session) -> Result<String, Failure> 
 async fn follow(
     session: &Session,
     args: &JobArgs,
+    began: Instant,
     action: &str,
     asked: v1::WalArchive,
     job: JobOf,
@@ -156,10 +201,20 @@ async fn follow(
         let fix = format!("`reeve backup base ls {}` shows the result", asked.group);
         Failure::new(exit, "stopped waiting", "the primary continues in the background").fix(fix)
     };
-    let timeout = session.flags().timeout;
+    until_stopped(session, began, poll(session, &asked, job), stopped).await.map(Some)
+}
+
+/// Waits for `work`, until the user presses Ctrl-C or `--timeout` has passed since `began`.
+async fn until_stopped<T>(
+    session: &Session,
+    began: Instant,
+    work: impl Future<Output = Result<T, Failure>>,
+    stopped: impl Fn(Exit) -> Failure,
+) -> Result<T, Failure> {
+    let left = session.flags().timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
     tokio::select! {
-        ended = poll(session, &asked, job) => ended.map(Some),
-        () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => Err(stopped(Exit::TimedOut)),
+        ended = work => ended,
+        () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => Err(stopped(Exit::TimedOut)),
         _ = tokio::signal::ctrl_c() => Err(stopped(Exit::Interrupted)),
     }
 }

@@ -43,7 +43,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "WAL_MISSING",
-        "Recovery cannot reach the requested time, because a WAL segment or a base backup is missing from the store.",
+        "Recovery cannot reach the requested time, because a WAL segment is missing or damaged, or a base backup is missing.",
         "Choose a time that `reeve backup ls TENANT` shows, or restore a backup.",
     ),
     (

@@ -1,4 +1,4 @@
-//! Tests damaged base backups, the commands that take and verify base backups, and drills by time.
+//! Tests damaged base backups and WAL, the commands that take and verify base backups, and drills by time.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::fixture::{GROUP, Hospitals, files_below, small_fleet};
 use super::point_in_time::restore;
-use super::wal_faults::moment;
+use super::wal_faults::{moment, switch_wal};
 use super::whole_server::open_folder;
 
 const LIST: &str = "backup base ls";
@@ -45,11 +45,44 @@ async fn a_damaged_base_backup_is_skipped_recorded_and_replaced() -> Result<()> 
     app.expect(&format!("backup verify hue --drill --time {early}"), 8, &["no base backup for that time"])?;
     app.eventually("alert ls", |alerts| alerts.to_string().contains("RestoreDrillFailed")).await?;
     app.eventually(LIST, |listed| states(listed).len() == 4).await?;
-    app.expect("backup ls hue", 0, &["to now", "unconfirmed times"])?;
+    let listed = app.expect("backup ls hue", 0, &["to now"])?;
+    ensure!(!listed.contains("unconfirmed"), "{listed}");
+    app.expect(&format!("restore hue --time {early} --dry-run"), 2, &["its base backups are damaged"])?;
     app.expect(&format!("backup base verify {GROUP}"), 10, &["has damaged base backups"])?;
     app.expect("backup verify hue --drill --time latest", 0, &[])?;
     app.expect(LIST, 0, &["restored hue in"])?;
     app.no_scratch_server(GROUP).await?;
+    drop(app);
+    fleet.shutdown().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_wal_fails_a_drill_raises_an_alert_and_causes_a_base_backup() -> Result<()> {
+    let fleet = small_fleet().start().await?;
+    let app = Hospitals::new(&fleet, &["hue"]).await?;
+    fleet.add_backup_stores(7).await?;
+    // The primary has not reported the new archive yet, so the command must wait.
+    app.expect(&format!("backup base create {GROUP}"), 0, &["full"])?;
+    app.admit("hue", 200).await?;
+    let segment = switch_wal(&app).await?;
+    app.wait_archived(&segment).await?;
+    let files = files_below(&fleet.backup_dir("vn").join("instances"))?;
+    let stored = files.iter().find(|file| file.to_string_lossy().contains(&format!("{segment}-")));
+    let stored = stored.context("the segment is not in the store")?;
+    let (intact, digest) = (fs::read(stored)?, app.digest("hue").await?);
+    fs::write(stored, vec![0; intact.len()])?;
+
+    app.expect("backup verify hue --drill --time latest", 8, &[&format!("{segment} is damaged")])?;
+    let detail = format!("segment {segment} is damaged in store");
+    app.eventually("alert ls", |alerts| alerts.to_string().contains(&detail)).await?;
+    app.open_window("hue").await?;
+    app.expect(&restore("hue", "latest"), 0, &[])?;
+    app.expect_digest("hue", &digest).await?;
+
+    let verify = format!("backup base verify {GROUP}");
+    app.expect(&verify, 10, &["has a gap", &segment])?;
+    fs::write(stored, intact)?;
+    app.expect(&verify, 0, &[])?;
     drop(app);
     fleet.shutdown().await
 }

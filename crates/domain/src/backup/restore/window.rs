@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::deleted;
 use crate::backup::wal_archive::{self, Archive, ArchiveRef, REFRESH_MS, Range, deleted_tenants};
+use crate::backup::{deleted, store};
 use crate::cluster::version::RELEASE_0_4;
 use crate::group::external::features::{self, Feature};
 use crate::ids::{Stamp, TenantId};
@@ -42,9 +42,11 @@ pub struct Part<'a> {
     pub range: Range,
     /// The range extends to the present and is still growing.
     pub is_open: bool,
-    /// False if the range lies after the last report about the archive, or if all of its base backups are damaged. A
-    /// restore from a damaged base backup may still succeed: it reads only one tenant's files, and tries the store's copy.
+    /// False if the range lies after the last report about the archive, or if all of its base backups are damaged.
     pub is_confirmed: bool,
+    /// All of the range's base backups are damaged, and the store has no copy. The range is neither listed nor restored
+    /// until a verification finds one of those base backups intact again.
+    pub is_damaged: bool,
     /// The range includes the current end of the archive.
     pub holds_end: bool,
     pub archive: &'a ArchiveRef,
@@ -99,19 +101,21 @@ fn parts<'a>(
 ) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
     for archive in wal_archive::of(state, group) {
+        let has_copy = store::copy::copy_of(state, &archive.at.store).is_some();
         for (index, range) in archive.ranges().iter().enumerate() {
             let is_last = index + 1 == archive.ranges().len();
             let grows = is_last && archive.is_up_to_date(state, now);
             let until = if grows { now } else { range.until };
             let may_reach = archive.may_reach(state, now).filter(|_| is_last);
             let is_present = left.is_none() && may_reach.is_none_or(|end| end == now);
-            let part = |from: Stamp, until: Stamp, is_confirmed: bool| {
+            let part = |from: Stamp, until: Stamp, has_base: bool| {
                 let range =
                     Range { from: from.max(arrived), until: left.map_or(until, |left| left.min(until)) };
                 (range.from <= range.until).then_some(Part {
                     range,
                     is_open: grows && left.is_none(),
-                    is_confirmed,
+                    is_confirmed: has_base,
+                    is_damaged: !has_base && !has_copy,
                     holds_end: is_last && is_present && archive.has_open_end(),
                     archive: &archive.at,
                     database,
@@ -123,7 +127,8 @@ fn parts<'a>(
                 parts.extend(damaged.map(|part| Part { is_open: false, holds_end: false, ..part }));
             }
             parts.extend(part(intact.unwrap_or(range.from), until, intact.is_some()));
-            parts.extend(may_reach.and_then(|end| part(until.plus_millis(1), end, false)));
+            let unreported = may_reach.and_then(|end| part(until.plus_millis(1), end, intact.is_some()));
+            parts.extend(unreported.map(|part| Part { is_confirmed: false, ..part }));
         }
     }
     parts
@@ -182,9 +187,11 @@ pub(crate) fn part_at<'a>(
     let mut parts = including_former(state, tenant, now);
     let holding = parts.iter().filter(|p| (p.range.from..=p.range.until).contains(&time));
     // Prefer a confirmed part. If several parts are equally good, take the last one.
-    if let Some(part) = holding.max_by_key(|p| p.is_confirmed) {
-        return Ok(*part);
-    }
+    let problem = match holding.max_by_key(|p| (p.is_confirmed, !p.is_damaged)) {
+        Some(part) if part.is_damaged => Some("outside the window, because its base backups are damaged"),
+        Some(part) => return Ok(*part),
+        None => None,
+    };
     parts.retain(|part| part.is_confirmed);
     if parts.is_empty() {
         check_archived(state, tenant)?;
@@ -192,12 +199,13 @@ pub(crate) fn part_at<'a>(
     let named = parts.iter().skip(parts.len().saturating_sub(NAMED_MAX));
     let named: Vec<_> =
         named.map(|p| format!("from {} to {}", p.range.from.rfc3339(), p.range.until.rfc3339())).collect();
-    let mut why = match (named.is_empty(), time > now) {
-        (true, _) => format!("tenant {slug} cannot be restored to any time yet"),
-        (false, is_future) => format!(
+    let mut why = match (named.is_empty(), problem) {
+        (true, Some(problem)) => format!("{} is {problem}", time.rfc3339()),
+        (true, None) => format!("tenant {slug} cannot be restored to any time yet"),
+        (false, problem) => format!(
             "{} is {}; tenant {slug} can be restored to any time {}",
             time.rfc3339(),
-            if is_future { "in the future" } else { "outside the window" },
+            problem.unwrap_or(if time > now { "in the future" } else { "outside the window" }),
             named.join(", and ")
         ),
     };
@@ -213,6 +221,10 @@ pub(crate) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> 
     // Without this check, the archive of a former group would be mistaken for the tenant's latest data.
     check_archived(state, tenant)?;
     match including_former(state, tenant, now).pop() {
+        // Refuse a damaged part, unless it is open. The primary is about to take a new base backup for an open part.
+        Some(part) if part.is_damaged && !part.is_open => {
+            part_at(state, tenant, part.range.until.0 as i64 * 1_000, now)
+        }
         Some(part) => Ok(part),
         // `part_at` builds the refusal that explains why the window is empty.
         None => part_at(state, tenant, now.0 as i64 * 1_000, now),

@@ -17,6 +17,8 @@ use crate::values::Name;
 
 /// The most base backups that are recorded for one archive. The longest retention keeps about 375.
 pub const BASES_MAX: usize = 512;
+/// An agent announces this if it answers a [`Request`].
+pub const CAPABILITY: &str = "base_backup_requests";
 
 /// What the registry knows about one archive's base backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,8 @@ pub struct Bases {
     pub damaged: BTreeSet<String>,
     /// The newest label that was known when damage was last found. Only a later full backup replaces the damaged ones.
     pub newest_at_damage: String,
+    /// The WAL segments that the last complete verification found damaged. The primary reports each one as a gap.
+    pub damaged_segments: BTreeSet<String>,
     pub create: Requests,
     pub verify: Requests,
 }
@@ -97,6 +101,8 @@ pub struct Outcome {
     pub intact: Vec<String>,
     /// The base backups that a verification found damaged.
     pub damaged: Vec<String>,
+    /// The WAL segments that a verification found damaged.
+    pub damaged_segments: Vec<String>,
 }
 
 /// The label of the full backup that a base backup depends on. A full backup depends on itself.
@@ -207,6 +213,10 @@ impl Bases {
                 base.verified = Some(at);
             }
             next.note_damage(&outcome.damaged);
+            // A verification that could not read the store names no base backup, and has not checked the WAL either.
+            if !(outcome.intact.is_empty() && outcome.damaged.is_empty()) {
+                next.damaged_segments = outcome.damaged_segments.iter().cloned().collect();
+            }
         }
         next.note_damage(&report.damaged);
         next
@@ -228,27 +238,33 @@ impl Bases {
 }
 
 pub(crate) fn request(state: &mut State, order: &Request) -> Result<Change, Refusal> {
-    let at = archive_for_requests(state, &order.group)?;
+    let at = archive_for(state, order)?;
     Ok(super::edit(state, &at, |archive| match order.job {
         Job::Create => archive.bases.create.requested += 1,
         Job::Verify => archive.bases.verify.requested += 1,
     }))
 }
 
-/// The archive that the group writes, if the group's primary can answer requests about it.
-fn archive_for_requests(state: &State, name: &Name) -> Result<ArchiveRef, Refusal> {
-    let group = state.group(name)?;
+/// The archive that the group writes, if the group's primary can answer the request.
+fn archive_for(state: &State, order: &Request) -> Result<ArchiveRef, Refusal> {
+    let (name, group) = (&order.group, state.group(&order.group)?);
     features::require(state, name, Feature::PointInTimeRestore, "group")?;
+    let is_supported = group.primary_member().is_some_and(|primary| primary.facts.steps.contains(CAPABILITY));
     let why = match super::written(state, group) {
         _ if group.fenced => format!("group {name} is fenced, so its primary runs no job"),
-        Some(archive) if !archive.bases.list.is_empty() => return Ok(archive.at.clone()),
         _ if super::archiving_store(state, group).is_none() => format!(
             "region {} has no backup store with --pitr-days above 0; add one with `reeve backup store add`",
             group.region
         ),
+        _ if !is_supported => {
+            return Err(Refusal::AgentTooOld { agent: group.primary.clone(), step: CAPABILITY.to_owned() });
+        }
+        Some(archive) if order.job == Job::Create || !archive.bases.list.is_empty() => {
+            return Ok(archive.at.clone());
+        }
+        None if order.job == Job::Create => return Err(Refusal::ArchiveNotReported(name.clone())),
         _ => format!(
-            "the primary of group {name} has not reported a base backup yet; wait for the first one, or upgrade \
-             the agent if it is from release 0.3 or earlier"
+            "group {name} has no base backup to verify yet; take one with `reeve backup base create {name}`"
         ),
     };
     Err(Refusal::field("group", why))

@@ -130,6 +130,10 @@ impl Workflow for TimeDrill {
                 archive.drills = Drills { passed: Some(passed), failed: None };
             } else if let Some(failure) = failure {
                 archive.drills.failed = Some((tenant, failure));
+                // Damaged WAL may be the cause. A verification finds such WAL, and the primary then takes a base backup.
+                if archive.bases.verify.pending().is_none() {
+                    archive.bases.verify.requested += 1;
+                }
             }
         });
     }

@@ -86,7 +86,7 @@ pub struct Contents {
     pub ranges: Vec<Range>,
     /// The last range reaches the newest segment.
     pub is_growing: bool,
-    /// The newest WAL segment that is missing from the archive.
+    /// The newest WAL segment that is missing from the archive, or is known to be damaged.
     pub missing: Option<String>,
 }
 

@@ -156,7 +156,10 @@ pub(crate) fn of_wal_archives(state: &State, now: Stamp) -> Vec<(Kind, &Name, St
         };
         found.extend(stalled.map(|detail| (Kind::WalArchiveStalled, &group.name, detail)));
         if let Some(segment) = newest.and_then(|a| a.contents.as_ref()?.missing.as_ref()) {
-            let detail = format!("segment {segment} is not in store {}", store.name);
+            let detail = match newest.is_some_and(|a| a.bases.damaged_segments.contains(segment)) {
+                true => format!("segment {segment} is damaged in store {}", store.name),
+                false => format!("segment {segment} is not in store {}", store.name),
+            };
             found.push((Kind::WalSegmentMissing, &group.name, detail));
         }
         if let Some(archive) = newest.filter(|archive| archive.bases.needs_replacement()) {

@@ -9,6 +9,7 @@ use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::{OperationId, Refusal, Stamp};
 
 use super::fixture::{DAY, HOUR, assert_refused, tenant};
+use super::store_copies::copy;
 use super::wal_archive::{archiving, at, report, send};
 use crate::fixture::{TestCluster, name};
 
@@ -80,7 +81,9 @@ fn a_damaged_full_backup_leaves_the_window_and_alerts_until_a_new_full_backup_ex
     list(&mut world, &[full, differential, ("4F", start + 3 * HOUR)]);
     assert_eq!(window_start(&world), Some(start + 3 * HOUR));
     assert!(world.alerting(Kind::BaseBackupDamaged).is_empty());
-    // The store's copy may still have the earlier times.
+    assert_refused(world.start_restore(1, at(start + HOUR)), "because its base backups are damaged");
+    // A copy of the store may still have the earlier times.
+    world.backup(backup::Command::AddStore(copy("far", "wal", "vn"))).unwrap();
     world.start_restore(1, at(start + HOUR)).unwrap();
 
     list(&mut world, &[("4F", start + 3 * HOUR)]);
@@ -112,9 +115,50 @@ fn another_groups_agent_cannot_report_damage_without_a_restore() {
 }
 
 #[test]
+fn a_base_backup_can_be_requested_once_the_primary_has_reported_its_new_archive() {
+    let mut world = archiving();
+    assert_eq!(request(&mut world, "vn-1", Job::Create), Err(Refusal::ArchiveNotReported(name("vn-1"))));
+    let empty = report(&world, "vn-1", &[]);
+    send(&mut world, empty);
+    request(&mut world, "vn-1", Job::Create).unwrap();
+    assert_eq!(archive(&world).bases.create.pending(), Some(1));
+
+    world.report_member("vn-1", |facts| facts.steps.clear());
+    assert_refused(request(&mut world, "vn-1", Job::Create), "upgrade agent vn-1");
+}
+
+#[test]
+fn damaged_wal_is_recorded_until_a_complete_verification_finds_none() {
+    let mut world = archiving();
+    let start = world.now;
+    list(&mut world, &[("1F", start)]);
+    let intact = Outcome { intact: vec!["1F".to_owned()], ..Outcome::default() };
+    let damaged = Outcome { damaged_segments: vec!["000000010000000000000005".to_owned()], ..intact.clone() };
+    let failed = Outcome { error: Some("the store is down".to_owned()), ..Outcome::default() };
+    for (number, outcome, expected) in [(1, damaged, 1), (2, failed, 1), (3, intact, 0)] {
+        request(&mut world, "vn-1", Job::Verify).unwrap();
+        let verified = Some(Outcome { request: number, ..outcome });
+        let verified = news(&world, bases::Report { verified, ..Default::default() });
+        send(&mut world, verified);
+        assert_eq!(archive(&world).bases.damaged_segments.len(), expected);
+    }
+}
+
+#[test]
+fn a_failed_drill_requests_a_verification() {
+    let mut world = archiving();
+    let start = world.now;
+    list(&mut world, &[("1F", start)]);
+    let drill = start_drill(&mut world, false).unwrap();
+    assert_eq!(archive(&world).bases.verify.pending(), None);
+    world.fail_at(&drill, Goal::TakeBackup, "WAL_MISSING");
+    assert_eq!(archive(&world).bases.verify.pending(), Some(1));
+}
+
+#[test]
 fn a_verification_answers_its_request_once_and_clears_repaired_damage() {
     let mut world = archiving();
-    assert_refused(request(&mut world, "vn-1", Job::Verify), "has not reported a base backup");
+    assert_refused(request(&mut world, "vn-1", Job::Verify), "no base backup to verify");
     assert_refused(request(&mut world, "eu-1", Job::Create), "no backup store");
     let start = world.now;
     list(&mut world, &[("1F", start)]);

@@ -69,7 +69,13 @@ fn wal_report() -> Backup {
 fn bases_report() -> Backup {
     use wal_archive::bases::{Base, Outcome, Report};
     let labels = || vec!["1F".to_owned()];
-    let outcome = Outcome { request: 1, error: Some("why".into()), intact: labels(), damaged: labels() };
+    let outcome = Outcome {
+        request: 1,
+        error: Some("why".into()),
+        intact: labels(),
+        damaged: labels(),
+        damaged_segments: vec!["000000010000000000000005".into()],
+    };
     let news = Report {
         listed: Some(vec![Base { label: "1F".into(), finished: Stamp(100), size_bytes: 1, verified: None }]),
         damaged: labels(),

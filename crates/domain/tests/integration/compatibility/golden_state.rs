@@ -456,6 +456,7 @@ fn every_refusal_is_read_as_it_was_written() {
             Refusal::StreamNotFound(text()),
             Refusal::RolloutNotFound(text()),
             Refusal::MaintenanceNotFound(text()),
+            Refusal::ArchiveNotReported(name("vn-1")),
             Refusal::RolloutState { rollout: RolloutId::from_random(1), state: text(), next: text() },
             Refusal::QueueFull { of: text(), max: 1_000 },
             Refusal::NotIsolated {

@@ -1,6 +1,9 @@
-//! Recognizes damaged base backups, from the exit code of `pgbackrest restore` and the output of `pgbackrest verify`.
+//! Recognizes damaged base backups and WAL, from pgBackRest's exit codes and output.
+
+use std::collections::BTreeSet;
 
 use super::STANZA;
+use crate::backup::wal::Segment;
 
 /// `ChecksumError`, `FormatError` and `CryptoError`: a file was read, but is not as it was written.
 const BAD_CONTENT: [i32; 3] = [26, 29, 95];
@@ -18,17 +21,31 @@ pub fn is_damage(exit_code: Option<i32>, errors: &str) -> bool {
         .is_some_and(|code| BAD_CONTENT.contains(&code) || (BAD_FILE.contains(&code) && names_backup_file()))
 }
 
+/// The segment that `archive-get` could not decrypt or decompress, according to the log of a replay. The exit code does
+/// not help here, because an outage of the store has the same code.
+pub fn unreadable_segment(log: &str) -> Option<Segment> {
+    let is_bad_content = |line: &&str| line.contains("[CryptoError]") || line.contains("[FormatError]");
+    log.lines().filter(is_bad_content).flat_map(named_segments).next()
+}
+
+/// The segments whose files a line of pgBackRest's output names.
+fn named_segments(line: &str) -> impl Iterator<Item = Segment> {
+    line.split([' ', '\'', ':']).flat_map(super::segments)
+}
+
 /// The command that reads every base backup and WAL segment. Retries are off, because pgBackRest would wait 15 s for
 /// each of the hundreds of files in an unreadable bundle.
 pub const VERIFY: [&str; 4] = ["verify", "--output=text", "--verbose", "--job-retry=0"];
 
-/// The result of [`VERIFY`]. The command exits with 0 even if it finds damage.
+/// The result of [`VERIFY`]. The command exits with 0 even if it finds damage, and does not notice a missing segment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verified {
     /// The labels of the intact base backups. The damaged ones cannot be listed, because pgBackRest says nothing about
     /// a base backup whose folder is gone.
     pub valid: Vec<String>,
     pub invalid_segments: u64,
+    /// pgBackRest names the invalid segments only in its log, at the level `info`.
+    pub damaged_segments: BTreeSet<Segment>,
 }
 
 impl Verified {
@@ -42,7 +59,10 @@ impl Verified {
                 has_backups = true;
                 verified.valid.extend((field("status: ") == Some("valid")).then(|| label.to_owned()));
             } else if let Some((all, valid)) = count("total WAL checked: ").zip(count("total valid WAL: ")) {
-                verified.invalid_segments += all.saturating_sub(valid);
+                // The log repeats this line, so the counts must not be added up.
+                verified.invalid_segments = verified.invalid_segments.max(all.saturating_sub(valid));
+            } else {
+                verified.damaged_segments.extend(named_segments(line));
             }
         }
         has_backups.then_some(verified)
@@ -79,14 +99,30 @@ mod tests {
     }
 
     #[test]
+    fn an_unreadable_segment_is_told_from_an_outage() {
+        let log = |error: &str| {
+            format!(
+                "ERROR: [042]: unable to get 000000010000000000000005:\n       \
+                 repo1: 15-1/0000000100000000/000000010000000000000005-fdc1.zst {error}\n"
+            )
+        };
+        let segment = Segment { timeline: 1, number: 5 };
+        assert_eq!(unreadable_segment(&log("[CryptoError] unable to flush")), Some(segment));
+        assert_eq!(unreadable_segment(&log("[FileReadError] timeout after 20000ms")), None);
+    }
+
+    #[test]
     fn only_a_backup_that_verify_calls_valid_is_intact() {
-        let output = "stanza: reeve\nstatus: error\n  \
+        let output = "P01   INFO: invalid checksum '15-1/0000000100000000/000000010000000000000005-fdc1.zst'\n\
+            P01   INFO: invalid result 15-1/0000000100000000/000000010000000000000006-804e.zst: [95] raised\n\
+            stanza: reeve\nstatus: error\n  \
             archiveId: 15-1, total WAL checked: 7, total valid WAL: 5\n    \
             missing: 0, checksum invalid: 2, size invalid: 0, other: 0\n  \
             backup: 1F, status: invalid, total files checked: 967, total valid files: 966\n  \
             backup: 2F, status: manifest missing, total files checked: 0, total valid files: 0\n  \
             backup: 3F, status: valid, total files checked: 968, total valid files: 968\n";
-        let expected = Verified { valid: vec!["3F".to_owned()], invalid_segments: 2 };
+        let damaged_segments = [5, 6].map(|number| Segment { timeline: 1, number }).into();
+        let expected = Verified { valid: vec!["3F".to_owned()], invalid_segments: 2, damaged_segments };
         assert_eq!(Verified::parse(output), Some(expected));
         assert_eq!(Verified::parse("stanza: reeve\nstatus: error\n  No usable backup.info file\n"), None);
     }

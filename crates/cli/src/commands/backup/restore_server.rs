@@ -26,7 +26,7 @@ const NOT_RESTORED: &str = "the server was not restored";
 /// This command needs no registry.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, the command lists the WAL archives in the store. To restore, this machine needs pgBackRest and the major version of PostgreSQL that wrote the archive. The folder holds every tenant's data and is NOT encrypted. The store is only read."
+    after_help = "Examples:\n  reeve backup restore-server /mnt/backups --root-key root.key\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --out /srv/vn-1\n  reeve backup restore-server /mnt/backups vn-1 --root-key root.key --print-config\n\nWithout --out, the command lists the WAL archives in the store. To restore, this machine needs pgBackRest and the major version of PostgreSQL that wrote the archive. The folder holds every tenant's data and is NOT encrypted. The store is only read.\n\nIf replay stops at a gap in the WAL, the command keeps the folder and exits with 10."
 )]
 pub struct RestoreServer {
     /// The store: a folder, or s3://bucket/prefix
@@ -94,7 +94,17 @@ pub(super) async fn run(args: RestoreServer, session: &Session) -> Result<(), Fa
         _ = tokio::signal::ctrl_c() => Err(Failure::new(Exit::Interrupted, NOT_RESTORED, "interrupted")),
     };
     target.clean_up(restored.is_ok());
-    session.print(&restored?)
+    let restored = restored?;
+    session.print(&restored)?;
+    if restored.wal_missing {
+        let why = "replay ended before the archive's newest WAL segment, because a segment or a timeline history \
+                   file is missing or damaged";
+        return Err(Failure::new(Exit::Found, "the restored server lacks the archive's later commits", why).fix(
+            "put the file back or give the store's copy, and restore into a new folder; or use this folder without \
+             those commits",
+        ));
+    }
+    Ok(())
 }
 
 /// An archive is named GROUP.SYSTEM_IDENTIFIER.EPOCH.
@@ -175,9 +185,6 @@ async fn restore(
     let server = target.restore(request, &report).await?;
     for warning in &server.warnings {
         session.complain(&format!("warning: {}", warning.replace(char::is_control, " ")));
-    }
-    if server.is_cut_short {
-        session.complain("warning: replay ended before the archive's newest WAL segment; a segment or a timeline history file is missing or damaged");
     }
     let folder = target.folder().display();
     Ok(Restored {

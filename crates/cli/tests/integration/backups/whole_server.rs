@@ -169,8 +169,8 @@ fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     run("tar", &["-xzf", &format!("{RELEASES}/{commit}.tar.gz")])?;
     run("chmod", &["-R", "a+rX", "store"])?;
     let time = fs::read_to_string(folder.path().join("time-with-150-rows"))?;
+    let command = ["backup", "restore-server", "store", "vn-1", "--root-key", key, "-o", "json"];
     let restore = |flags: &[&str]| -> Result<Value> {
-        let command = ["backup", "restore-server", "store", "vn-1", "--root-key", key, "-o", "json"];
         Ok(serde_json::from_slice(&run(env!("CARGO_BIN_EXE_reeve"), &[&command, flags].concat())?)?)
     };
     for (flags, rows) in [(&["--out", "last"][..], "170"), (&["--out", "then", "--time", time.trim()], "150")]
@@ -182,7 +182,11 @@ fn restore_release(commit: &str, key: &str, database: &str) -> Result<()> {
     let is_eighth = |file: &&PathBuf| file.to_string_lossy().contains("/000000010000000000000008-");
     let eighth = wal.iter().find(is_eighth).context("no such segment")?;
     fs::rename(eighth, folder.path().join("away"))?;
-    ensure!(restore(&["--out", "gap", "--time", "latest"])?["wal_missing"] == true);
+    let mut at_gap = Command::new(env!("CARGO_BIN_EXE_reeve"));
+    let at_gap = at_gap.args(command).args(["--out", "gap"]).current_dir(folder.path()).output()?;
+    let restored: Value = serde_json::from_slice(&at_gap.stdout)?;
+    ensure!(at_gap.status.code() == Some(10) && restored["wal_missing"] == true, "{at_gap:?}");
+    ensure!(folder.path().join("gap/data/PG_VERSION").exists());
     let error = restore(&[
         "--out",
         "later",

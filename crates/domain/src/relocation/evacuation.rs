@@ -31,6 +31,8 @@ use crate::values::{Name, Slug};
 /// An agent reports this code if it has replayed a WAL archive to the end and found no complete database for the
 /// tenant.
 pub const NOT_IN_ARCHIVE: &str = "NOT_IN_ARCHIVE";
+/// An agent reports this code if the store lacks a file that the replay of a WAL archive needs.
+pub const WAL_MISSING: &str = "WAL_MISSING";
 /// The maximum number of tenants that are recovered at once. A drain moves one tenant at a time.
 const CONCURRENT_RECOVERIES: usize = 4;
 

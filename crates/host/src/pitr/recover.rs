@@ -12,7 +12,7 @@ use reeve_database::provision::CANARY;
 use reeve_database::server::connect;
 use reeve_database::{Error, Server};
 use reeve_domain::backup::wal_archive::bases;
-use reeve_domain::relocation::evacuation::NOT_IN_ARCHIVE;
+use reeve_domain::relocation::evacuation::{NOT_IN_ARCHIVE, WAL_MISSING};
 use reeve_proto::v1::{
     BaseBackupReport, GetWalRepositoryRequest, PointInTime, SyncWalArchiveRequest, WalRepository,
 };
@@ -467,7 +467,8 @@ fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     archive_error(why).for_good()
 }
 
-/// The value of `--time` that restores as much as a replay that ended early.
+/// The value of `--time` that restores as much as a replay that ended early. `reeve recover` copies this value
+/// from the end of an error into the command that it advises.
 fn latest_target(last_commit: Option<i64>) -> String {
     // Replay stops only at a commit that is later than its target. So the latest usable target is one microsecond
     // before the last commit.
@@ -482,7 +483,7 @@ fn damaged_wal(segment: Segment, last_commit: Option<i64>) -> Error {
          base verify`, which causes a new base backup. Otherwise put an intact file back, add --from-backups, or \
          give up the later commits with --time {latest}"
     );
-    Error::permanent("WAL_MISSING", why)
+    Error::permanent(WAL_MISSING, why)
 }
 
 fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
@@ -491,11 +492,11 @@ fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
         "{gap} is not in the store, although later segments are. Put the missing file back, restore a backup \
          (for a lost group, add --from-backups), or give up the later commits with --time {latest}"
     );
-    Error::permanent("WAL_MISSING", why)
+    Error::permanent(WAL_MISSING, why)
 }
 
 fn wal_missing(why: &str) -> Error {
-    Error::permanent("WAL_MISSING", format!("{why}; `reeve backup ls` shows what can be restored"))
+    Error::permanent(WAL_MISSING, format!("{why}; `reeve backup ls` shows what can be restored"))
 }
 
 /// Waits until the disk is nearly full, and then returns the error.

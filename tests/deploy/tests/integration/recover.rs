@@ -124,6 +124,57 @@ fn a_second_loss_before_the_new_group_has_backups_loses_no_tenant() -> Result<()
     Ok(())
 }
 
+#[test]
+fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> Result<()> {
+    let dir = test_folder()?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    set_up(&user)?;
+    let (_, options) = machine()?;
+    let recover = format!("recover store --key-file pasted.key {options}");
+    wait_for_registry_backup(&user, &recover.replace("--dir home", "--dir other"))?;
+    for (slug, rows) in TENANTS {
+        fill(&user, slug, rows)?;
+    }
+    // The second segment will be missing. The advised time also leaves out the last commit of the first segment.
+    for _ in 0..2 {
+        sql(&user, "cho-ray", "SELECT txid_current()")?;
+        archive_wal(&user, "instances")?;
+    }
+    let segments =
+        run(Command::new("find").arg(at("store/instances")).args(["-path", "*/archive/reeve/*.zst"]))?;
+    let missing = segments.lines().max().context("no segment")?;
+    fill(&user, "cho-ray", 1_000)?;
+    archive_wal(&user, "instances")?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+    fs::remove_file(missing)?;
+
+    let failing = |words: &str| -> Result<Value> {
+        let output = user.command(&format!("{words} -o json"))?.output()?;
+        ensure!(output.status.code() == Some(1), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(states(&report) == ["not_recovered"; 2], "{report}");
+        Ok(report)
+    };
+    let expected = failing(&format!("{recover} --dry-run"))?;
+    ensure!(text(&expected["tenants"][0]["error"]).contains("lacks the segment"), "{expected}");
+    let failed = failing(&recover)?;
+    let mut choices = text(&failed["tenants"][1]["next"]).lines();
+    let advised = choices.find_map(|line| line.split_once(": reeve ")).context("no command is advised")?.1;
+    user.ok(advised)?;
+    // This recovery has no tenants, and replaces the registry's record of the recovery that had them.
+    user.ok(advised)?;
+    let report = user.json(&recover)?;
+    ensure!(states(&report) == ["recovered"; 2], "{report}");
+    for (slug, rows) in TENANTS {
+        has_rows(&user, slug, rows)?;
+    }
+    let mut steps = list(&report["notes"]).map(|note| text(&note["next"]));
+    let revoke = steps.find(|next| next.starts_with("reeve principal revoke")).context("no revocation")?;
+    user.ok(revoke.trim_start_matches("reeve "))?;
+    Ok(())
+}
+
 pub fn test_folder() -> Result<TempDir> {
     let dir = tempfile::tempdir()?;
     // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.

@@ -44,7 +44,8 @@ pub(super) const CODES: &[Row] = &[
     (
         "WAL_MISSING",
         "Recovery cannot reach the requested time, because a WAL segment is missing or damaged, or a base backup is missing.",
-        "Choose a time that `reeve backup ls TENANT` shows, or restore a backup.",
+        "Choose a time that `reeve backup ls TENANT` shows, or restore a backup. For a lost group, run \
+         `reeve group recover` with the --time that the error names, or with --from-backups.",
     ),
     (
         "RECOVERY_FAILED",
@@ -68,7 +69,10 @@ pub(super) const CODES: &[Row] = &[
         "The group was lost so soon after the tenant arrived that the WAL archive has no complete copy of \
          the tenant's database.",
         "`reeve group recover` uses the tenant's last backup instead, if there is one and no --time was given. \
-         Otherwise delete the tenant with `reeve tenant delete --no-backup`, and create it again.",
+         Otherwise first look for a kept database with the tenant's id, in `reeve status` and in \
+         `reeve group progress GROUP`. `reeve tenant reclaim` brings such a database back, but not after you have \
+         deleted the tenant. If there is no such database, delete the tenant with \
+         `reeve tenant delete --no-backup`, and create it again.",
     ),
     (
         "IMPORT_INTERRUPTED",

@@ -1,14 +1,15 @@
 //! Fences the lost groups, starts this machine's agent, and recovers the groups into the agent's new group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reeve_client::v1::{self, Evacuation};
 use reeve_domain::cluster::registry_restore::forecast::{Expected, GroupForecast, TenantForecast};
 use reeve_domain::group::liveness::AGENT_SILENT_MS;
+use reeve_proto::paging;
 
+use super::outcome::{Outcome, State};
 use super::progress::Progress;
-use super::report::{Outcome, State};
 use crate::commands::group::evacuation;
 use crate::commands::host::machine::Machine;
 use crate::commands::op;
@@ -51,6 +52,7 @@ pub(super) async fn recover(
             lost.push((group, now));
         }
     }
+    record_work_by_hand(progress, admin).await?;
     progress.lost = lost.iter().map(|(group, _)| group.name.clone()).collect();
     progress.save(machine)?;
     // Fence before the agent starts. Otherwise a second run could mistake the new server for a lost group's server.
@@ -75,6 +77,27 @@ pub(super) async fn recover(
         }
     }
     Ok(Recovered { answering, evacuations })
+}
+
+/// Records the tenants that an operator has recovered, reclaimed or deleted since the last run. The registry keeps only
+/// a group's last recovery, so that recovery may not list these tenants.
+async fn record_work_by_hand(progress: &mut Progress, admin: &Session) -> Result<(), Failure> {
+    let api = admin.api()?;
+    let listed = paging::all(|page_token| async move {
+        let request = v1::ListTenantsRequest { page_size: 1000, page_token, ..Default::default() };
+        api.tenants().list_tenants(admin.ask(request)).await
+    })
+    .await?;
+    let now: BTreeMap<&str, &v1::Tenant> = listed.tenants.iter().map(|one| (one.id.as_str(), one)).collect();
+    for group in &progress.forecast.groups {
+        for id in group.tenants.iter().map(|tenant| tenant.id.as_str()) {
+            let is_left = progress.outcomes.get(id).is_none_or(|known| known.state == State::NotRecovered);
+            if is_left && let Some(outcome) = Outcome::by_hand(now.get(id).copied(), group.name.as_str()) {
+                progress.outcomes.insert(id.to_owned(), outcome);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn sends_heartbeats(member: &v1::Member) -> bool {
@@ -153,7 +176,13 @@ async fn recover_group(
 }
 
 fn record(machine: &Machine, progress: &mut Progress, recovery: &Evacuation) -> Result<(), Failure> {
-    let outcomes = recovery.tenants.iter().map(|tenant| (tenant.tenant_id.clone(), Outcome::of(tenant)));
-    progress.outcomes.extend(outcomes);
+    for tenant in &recovery.tenants {
+        let outcome = Outcome::of(tenant);
+        let known = progress.outcomes.entry(tenant.tenant_id.clone()).or_default();
+        // An old failure says nothing about a tenant that has since been recovered or deleted.
+        if outcome.state != State::NotRecovered || !matches!(known.state, State::Recovered | State::Deleted) {
+            *known = outcome;
+        }
+    }
     progress.save(machine)
 }

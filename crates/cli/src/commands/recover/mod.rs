@@ -5,10 +5,12 @@
 //! ```
 //! The command keeps its progress in a file, so a second run continues where the first run stopped.
 
+mod advice;
 mod aftermath;
 mod check;
 mod groups;
 mod key;
+mod outcome;
 mod progress;
 mod report;
 mod source;

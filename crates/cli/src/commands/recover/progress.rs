@@ -10,7 +10,7 @@ use reeve_domain::cluster::registry_restore::forecast::Forecast;
 use reeve_domain::values::Name;
 use serde::{Deserialize, Serialize};
 
-use super::report::Outcome;
+use super::outcome::Outcome;
 use super::source::Restored;
 use crate::commands::host::machine::Machine;
 use crate::failure::{Exit, Failure};

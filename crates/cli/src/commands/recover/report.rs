@@ -1,27 +1,20 @@
 //! The report of a recovery or of its dry run: every tenant, and what the operator must do next.
 
-use std::collections::BTreeSet;
-
-use reeve_client::v1::{EvacuatedTenant, Evacuation, evacuated_tenant};
-use reeve_domain::cluster::registry_restore::forecast::{
-    Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
-};
+use reeve_client::v1::Evacuation;
 use reeve_domain::cluster::registry_restore::found_store::Note;
-use reeve_domain::tenant::Status;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use super::advice::{Facts, Row};
 use super::check::Checked;
 use super::groups::Recovered;
-use super::key;
+use super::outcome::{Outcome, State};
 use super::progress::Progress;
 use super::source::Source;
 use crate::commands::group::evacuation;
 use crate::commands::group::evacuation::unknown::{self, UnknownDatabases};
 use crate::commands::host::machine::Machine;
 use crate::failure::Failure;
-use crate::output::{Page, Show, col, lines, pairs, table, time, to_the_second, wide, wrap};
-
-const GUIDE: &str = "docs/guides/disaster-recovery.md";
+use crate::output::{Page, Show, col, lines, pairs, table, to_the_second, wide, wrap};
 
 #[derive(Serialize)]
 pub(super) struct Report {
@@ -41,81 +34,6 @@ pub(super) struct Report {
     notes: Vec<Note>,
 }
 
-#[derive(Serialize)]
-struct Row {
-    tenant: String,
-    id: String,
-    /// The group that the tenant was on in the registry's backup.
-    from_group: String,
-    #[serde(flatten)]
-    outcome: Outcome,
-    /// The command that the operator should run next, if the tenant was not recovered.
-    next: String,
-}
-
-/// The result of the recovery for one tenant.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Outcome {
-    pub state: State,
-    /// "server", "archive" or "backup".
-    method: String,
-    /// The tenant has everything that was committed by this time. With the state `expected`, the time is an estimate.
-    data_time: String,
-    pub operation: String,
-    pub error: String,
-    warnings: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum State {
-    Recovered,
-    /// A dry run predicts that the tenant will be recovered.
-    Expected,
-    /// The tenant was deleted after the registry's backup.
-    Deleted,
-    /// The tenant's operation needs an operator.
-    Stuck,
-    #[default]
-    NotRecovered,
-}
-
-impl Outcome {
-    pub(super) fn of(tenant: &EvacuatedTenant) -> Outcome {
-        Outcome {
-            state: match tenant.state() {
-                evacuated_tenant::State::Done => State::Recovered,
-                evacuated_tenant::State::Deleted => State::Deleted,
-                evacuated_tenant::State::Stuck => State::Stuck,
-                _ => State::NotRecovered,
-            },
-            method: evacuation::method_of(tenant),
-            data_time: time(tenant.data_time),
-            operation: tenant.operation_id.clone(),
-            error: evacuation::error_of(tenant),
-            warnings: tenant.warnings.clone(),
-        }
-    }
-
-    fn expected(method: &str, data_time: String) -> Outcome {
-        Outcome { state: State::Expected, method: method.to_owned(), data_time, ..Outcome::default() }
-    }
-
-    fn failed(error: String) -> Outcome {
-        Outcome { error, ..Outcome::default() }
-    }
-}
-
-/// The inputs of a report.
-struct Facts<'a> {
-    forecast: &'a Forecast,
-    answering: &'a BTreeSet<String>,
-    postgres: Option<u32>,
-    /// `None` in a dry run, unless an earlier run has begun the recovery.
-    progress: Option<&'a Progress>,
-    is_dry_run: bool,
-}
-
 impl Report {
     /// The report of a dry run.
     pub(super) fn expected(
@@ -128,9 +46,13 @@ impl Report {
         let facts = Facts { forecast, answering, postgres: *postgres, progress, is_dry_run: true };
         let mut report = Report::new(&facts, &[], machine, &source.key);
         report.notes.push(Note::new(
-            "not checked: whether the WAL replays, and whether it holds tenants that the registry does not know",
+            "not checked: whether the WAL replays, and whether it holds the same tenants as the registry",
             "the recovery itself reports both",
         ));
+        if progress.is_some() {
+            let what = "not checked: what has changed in the store and the registry since the last run";
+            report.notes.push(Note::new(what, "repeat the command without --dry-run"));
+        }
         report
     }
 
@@ -195,147 +117,6 @@ impl Report {
     }
 }
 
-impl Facts<'_> {
-    fn obstacle(&self, group: &GroupForecast) -> Option<Obstacle> {
-        let is_lost = self.progress.is_some_and(|progress| progress.lost.contains(&group.name));
-        self.forecast.obstacle(group, self.answering, self.postgres).filter(|_| !is_lost)
-    }
-
-    fn row(&self, group: &GroupForecast, tenant: &TenantForecast) -> Row {
-        let (name, slug, new) = (&group.name, &tenant.slug, &self.forecast.new_group);
-        let known = self.progress.and_then(|progress| progress.outcomes.get(tenant.id.as_str()));
-        let retry = format!("reeve group recover {name} --to {new} --tenants {slug}");
-        let give_up = format!("reeve tenant delete {slug} --no-backup");
-        let (outcome, next) = match (known, self.obstacle(group), &tenant.source) {
-            (Some(known), ..) if known.state == State::Stuck => {
-                (known.clone(), format!("reeve op get {}", known.operation))
-            }
-            (Some(known), ..) if known.state != State::NotRecovered => (known.clone(), String::new()),
-            (_, Some(obstacle), _) => {
-                let note = left_alone(group, &obstacle);
-                (Outcome::failed(note.what), note.next)
-            }
-            (_, _, Expected::OtherStore(store)) => (
-                Outcome::failed(format!("its newest data is in the store {store}")),
-                format!("make that store reachable, then run: {retry}"),
-            ),
-            (_, _, Expected::Unfinished(Status::Provisioning)) => (
-                Outcome::failed(
-                    "it was being created in the registry's backup; the WAL archive may hold its database"
-                        .to_owned(),
-                ),
-                format!("reeve tenant reclaim {} {slug}", tenant.id),
-            ),
-            (_, _, Expected::Unfinished(status)) => {
-                (Outcome::failed(format!("it was {} in the registry's backup", status.as_str())), give_up)
-            }
-            (known, _, Expected::Nothing) => {
-                let none = || Outcome::failed("it is in no WAL archive and has no backup".to_owned());
-                (known.cloned().unwrap_or_else(none), give_up)
-            }
-            (Some(known), ..) => (
-                known.clone(),
-                format!("fix the cause and repeat the command, or run: {retry} --from-backups"),
-            ),
-            _ if !self.is_dry_run => (
-                Outcome::failed(format!("it was no longer on {name}")),
-                format!("reeve tenant status {slug}"),
-            ),
-            (_, _, Expected::Archive(end)) => (Outcome::expected("archive", end.rfc3339()), String::new()),
-            (_, _, Expected::Backup(taken)) => (Outcome::expected("backup", taken.rfc3339()), String::new()),
-        };
-        Row {
-            tenant: slug.to_string(),
-            id: tenant.id.to_string(),
-            from_group: name.to_string(),
-            outcome,
-            next,
-        }
-    }
-
-    fn notes(&self, machine: Option<&Machine>, key: &str) -> Vec<Note> {
-        let forecast = self.forecast;
-        let mut notes = vec![Note::new(
-            format!(
-                "the registry has lost its changes after {}, such as enrollments, revocations, new domains and holds",
-                to_the_second(&forecast.saved.rfc3339())
-            ),
-            format!("repeat them; see \"After the recovery\" in {GUIDE}"),
-        )];
-        notes.extend(forecast.notes.iter().cloned());
-        for group in &forecast.groups {
-            match self.obstacle(group) {
-                // Only a group without tenants needs a note. For other groups, the tenants' rows show the obstacle.
-                Some(obstacle) if group.tenants.is_empty() => notes.push(left_alone(group, &obstacle)),
-                None if group.has_settings => notes.push(Note::new(
-                    format!("{} does not get the PostgreSQL settings of {}", forecast.new_group, group.name),
-                    format!("reeve group config get {}", group.name),
-                )),
-                _ => {}
-            }
-        }
-        let Some(machine) = machine else {
-            notes.push(Note::new("not checked: this machine", "repeat the dry run with sudo"));
-            return notes;
-        };
-        let address = machine.advertised().api;
-        if !forecast.nodes.contains(&address) {
-            notes.push(Note::new(
-                format!(
-                    "services and people keep their identities, but know the address {}",
-                    forecast.nodes.join(", ")
-                ),
-                format!("give them the address {address}"),
-            ));
-        }
-        if machine.allows_only_itself() {
-            notes.push(Note::new(
-                "without --allow, a tenant that has no allowlist accepts connections only from this machine",
-                "add your services' networks to postgres.default_cidrs in agent.toml, and restart the agent",
-            ));
-        }
-        if key::is_recovery_key(key) {
-            let copy = machine.account.folder(&forecast.cluster).join("root.key");
-            notes.push(Note::new(
-                format!(
-                    "the recovery key is kept in {} and {}",
-                    machine.root_key().display(),
-                    copy.display()
-                ),
-                "see \"After a restore of the registry\" in docs/guides/keys.md",
-            ));
-        }
-        notes
-    }
-}
-
-/// Explains why a group is not recovered, and what the operator should do next.
-fn left_alone(group: &GroupForecast, obstacle: &Obstacle) -> Note {
-    let GroupForecast { name, region, primary, .. } = group;
-    let recover = format!("reeve group fence {name}; reeve group recover {name} --to GROUP");
-    match obstacle {
-        Obstacle::External => Note::new(
-            format!("{name} is an external group, whose server Reeve does not restore"),
-            format!(
-                "if its agent is lost: reeve host invite agent HOST --name {primary} --region {region} --group {name} \
-                 --external URL"
-            ),
-        ),
-        Obstacle::Answers(address) => Note::new(
-            format!("a server of {name} answers at {address}, so the group is left alone"),
-            "give its agents the new registry's address; or stop the server for good, and repeat the command",
-        ),
-        Obstacle::OtherRegion => Note::new(
-            format!("{name} is in the region {region}, and this store is not"),
-            format!("add a group in {region}, then run: {recover}"),
-        ),
-        Obstacle::OtherVersion(major) => Note::new(
-            format!("{name} ran PostgreSQL {major}, and the new group does not"),
-            format!("add a group with PostgreSQL {major}, then run: {recover}"),
-        ),
-    }
-}
-
 impl Show for Report {
     fn lines(&self) -> Vec<String> {
         lines(&self.tenants)
@@ -381,11 +162,22 @@ impl Show for Report {
 }
 
 fn with_next(what: &str, next: &str) -> String {
-    if next.is_empty() { what.to_owned() } else { format!("{what}\n  next: {next}") }
+    if next.is_empty() {
+        what.to_owned()
+    } else {
+        format!("{what}\n  next: {}", next.replace('\n', "\n        "))
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use reeve_client::v1::{EvacuatedTenant, evacuated_tenant};
+    use reeve_domain::cluster::registry_restore::forecast::{
+        Expected, Forecast, GroupForecast, TenantForecast,
+    };
+    use reeve_domain::tenant::Status;
     use reeve_domain::values::{Name, Slug};
     use reeve_domain::{Stamp, TenantId};
 
@@ -398,6 +190,7 @@ mod tests {
             id: TenantId::from_random(*id),
             slug: Slug::parse(slug).unwrap(),
             source: source.clone(),
+            backup: (*id == 1).then_some(Stamp(2_000)),
         };
         GroupForecast {
             name: Name::parse(name).unwrap(),
@@ -405,6 +198,7 @@ mod tests {
             primary: Name::parse(name).unwrap(),
             is_external: false,
             addresses: vec![format!("{name}.example:5432")],
+            agents: vec![Name::parse(name).unwrap()],
             postgres: Some(15),
             has_settings: false,
             tenants: tenants.iter().map(tenant).collect(),
@@ -439,6 +233,64 @@ mod tests {
         Report::new(&facts, &[], None, "")
     }
 
+    /// Each tenant's state and next step, if the only group is vn-1. Without `failures`, the report is a dry run's.
+    /// Each failure is a code and an error, in the order of the tenants.
+    fn rows(tenants: &[(u64, &str, Expected)], failures: &[(&str, &str)]) -> Vec<(State, String)> {
+        let forecast = Forecast { groups: vec![group("vn-1", "vn", tenants)], ..forecast() };
+        let restored = Restored { forecast, cluster_id: String::new(), node_id: 0 };
+        let mut progress = Progress::new(restored, "file:///mnt/backups", String::new(), Some(15));
+        for ((id, ..), (reason, error)) in tenants.iter().zip(failures) {
+            let outcome = Outcome { reason: (*reason).to_owned(), ..Outcome::failed((*error).to_owned()) };
+            progress.outcomes.insert(TenantId::from_random(*id).to_string(), outcome);
+        }
+        let facts = Facts {
+            forecast: &progress.forecast,
+            answering: &BTreeSet::new(),
+            postgres: Some(15),
+            progress: Some(&progress),
+            is_dry_run: failures.is_empty(),
+        };
+        let report = Report::new(&facts, &[], None, "");
+        report.tenants.into_iter().map(|row| (row.outcome.state, row.next)).collect()
+    }
+
+    #[test]
+    fn a_failure_is_followed_by_complete_commands() {
+        let archive = Expected::Archive(Stamp(60_000));
+        let tenants = [(1, "cho-ray", archive.clone()), (2, "tu-du", archive)];
+        let command = |flags: &str| format!("reeve group recover vn-1 --to vn-3 {flags} --confirm vn-1");
+        let skipped = ("", "the server was not restored");
+        for (first, expected, is_for_group) in [
+            (("WAL_MISSING", "… --time 2026-03-01T07:30:05.999Z"), "--time 2026-03-01T07:30:05.999Z", true),
+            (("WAL_MISSING", "… --time 2026-03-01T07:3"), "--time TIME", true),
+            (("RESTORE_DIFFERS", ""), "--tenants cho-ray --accept-differences", false),
+            (("RESTORE_DIFFERS", ""), "--tenants cho-ray --accept-row-differences", false),
+            (("RECOVERY_FAILED", ""), "--tenants cho-ray --from-backups", false),
+        ] {
+            let rows = rows(&tenants, &[first, skipped]);
+            assert!(rows[0].1.contains(&command(expected)), "{rows:?}");
+            assert_eq!(rows[1].1.contains(&command(expected)), is_for_group, "{rows:?}");
+            assert!(!rows[1].1.contains("--from-backups"), "tu-du has no backup: {rows:?}");
+        }
+    }
+
+    #[test]
+    fn a_tenant_that_was_being_created_is_reclaimed_and_never_deleted() {
+        let tenants = [(2, "tu-du", Expected::Unfinished(Status::Provisioning))];
+        let reclaim = format!("reeve tenant reclaim {} tu-du", TenantId::from_random(2));
+        for failures in [&[][..], &[("WRONG_STATE", "only an active or a suspended tenant can be recovered")]]
+        {
+            assert_eq!(rows(&tenants, failures), [(State::NotRecovered, reclaim.clone())]);
+        }
+    }
+
+    #[test]
+    fn a_dry_run_does_not_expect_a_deleted_tenant_or_an_archive_with_a_gap() {
+        let gap = Expected::ArchiveWithGap("000000010000000000000007".to_owned());
+        let rows = rows(&[(1, "cho-ray", Expected::Deleted { is_erased: true }), (2, "tu-du", gap)], &[]);
+        assert_eq!((rows[0].0, rows[1].0), (State::Deleted, State::NotRecovered));
+    }
+
     #[test]
     fn a_dry_run_lists_every_tenant_with_a_time_or_a_next_command() {
         let report = report(&["vn-2.example:5432"], None);
@@ -451,9 +303,11 @@ mod tests {
             "reeve group recover eu-1",
             "reeve tenant delete tu-du --no-backup",
             "has lost its changes after 1970-01-01T00:00:01Z",
+            "reeve principal revoke agent/vn-1 --confirm agent/vn-1",
         ] {
             assert!(text.contains(expected), "{expected}: {text}");
         }
+        assert!(!text.contains("agent/vn-2") && !text.contains("agent/eu-1"), "{text}");
     }
 
     #[test]

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::found_store::{self, Inventory, Note};
 use crate::access::principal;
 use crate::access::role::Role;
-use crate::backup::Store;
+use crate::backup::deleted::marker;
 use crate::backup::restore::{self, window};
 use crate::backup::wal_archive::{self, ArchiveRef};
+use crate::backup::{Backup, Store};
+use crate::cluster::version::RELEASE_0_4;
 use crate::group::Group;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::state::State;
@@ -47,6 +49,8 @@ pub struct GroupForecast {
     pub is_external: bool,
     /// The addresses of the members' PostgreSQL servers.
     pub addresses: Vec<String>,
+    /// The members' agents that are not revoked.
+    pub agents: Vec<Name>,
     /// The major version of PostgreSQL that wrote the group's newest archive in the store.
     pub postgres: Option<u32>,
     /// An operator has changed the group's PostgreSQL settings.
@@ -61,6 +65,8 @@ pub struct TenantForecast {
     pub id: TenantId,
     pub slug: Slug,
     pub source: Expected,
+    /// The time of the tenant's last backup in this store.
+    pub backup: Option<Stamp>,
 }
 
 /// Where a tenant's data is expected to come from.
@@ -68,7 +74,13 @@ pub struct TenantForecast {
 pub enum Expected {
     /// A WAL archive that ends at about this time.
     Archive(Stamp),
+    /// A WAL archive that lacks the segment before the segment with this name. A recovery fails at that gap.
+    ArchiveWithGap(String),
     Backup(Stamp),
+    /// The store records that the tenant was deleted after the registry's backup. A recovery deletes the tenant again.
+    Deleted {
+        is_erased: bool,
+    },
     /// The tenant's newest data is in the store with this name.
     OtherStore(Name),
     Nothing,
@@ -116,7 +128,13 @@ fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -
     let of_tenant = |tenant: &Tenant| TenantForecast {
         id: tenant.id.clone(),
         slug: tenant.slug.clone(),
-        source: expected(state, tenant, store),
+        source: unless_deleted(state, tenant, inventory, expected(state, tenant, store, inventory)),
+        backup: last_backup(state, tenant)
+            .filter(|backup| backup.at.store == *store)
+            .map(|backup| backup.data_time),
+    };
+    let is_valid = |agent: &Name| {
+        state.principals.get(&principal::agent_principal(state, agent)).is_some_and(|known| !known.revoked)
     };
     let endpoints = group.members.iter().flat_map(|member| member.facts.endpoints.iter());
     let addresses = endpoints.map(|endpoint| match endpoint.host.contains(':') {
@@ -131,6 +149,7 @@ fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -
         primary: group.primary.clone(),
         is_external: state.is_external(&group.name),
         addresses: addresses.collect(),
+        agents: group.members.iter().map(|member| member.name.clone()).filter(is_valid).collect(),
         postgres: found.map(|found| found.postgres),
         has_settings: state.group_configs.contains_key(&group.name),
         tenants: tenants.into_iter().map(of_tenant).collect(),
@@ -138,7 +157,7 @@ fn of_group(state: &State, group: &Group, store: &Name, inventory: &Inventory) -
 }
 
 /// Predicts which source [`restore::recover`] will choose for the tenant's data.
-fn expected(state: &State, tenant: &Tenant, store: &Name) -> Expected {
+fn expected(state: &State, tenant: &Tenant, store: &Name, inventory: &Inventory) -> Expected {
     let (group, status) = restore::origin(state, tenant);
     if !matches!(status, Status::Active | Status::Suspended) {
         return Expected::Unfinished(status);
@@ -154,12 +173,29 @@ fn expected(state: &State, tenant: &Tenant, store: &Name) -> Expected {
         return Expected::OtherStore(at.store.clone());
     }
     let end = at.as_ref().and_then(end_of);
-    let backup = state.backups.get(&tenant.id).and_then(|catalog| catalog.latest());
-    match (end.filter(|_| is_held), backup) {
-        (Some(end), _) => Expected::Archive(end),
+    let gap = at.and_then(|at| inventory.gaps.get(&at.folder()).cloned());
+    match (end.filter(|_| is_held), last_backup(state, tenant)) {
+        (Some(end), _) => gap.map_or(Expected::Archive(end), Expected::ArchiveWithGap),
         (None, Some(backup)) if backup.at.store == *store => Expected::Backup(backup.data_time),
         (None, Some(backup)) => Expected::OtherStore(backup.at.store.clone()),
         (None, None) => Expected::Nothing,
+    }
+}
+
+fn last_backup<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Backup> {
+    state.backups.get(&tenant.id)?.latest()
+}
+
+/// Returns `source`, unless the tenant's recovery will stop at a deletion marker. Only a recovery that has data to
+/// start from reads the marker.
+fn unless_deleted(state: &State, tenant: &Tenant, inventory: &Inventory, source: Expected) -> Expected {
+    let is_read = state.cluster.version >= RELEASE_0_4
+        && matches!(source, Expected::Archive(_) | Expected::ArchiveWithGap(_) | Expected::Backup(_));
+    match inventory.deletions.get(&tenant.id) {
+        Some(found) if is_read && found.at >= marker::outdated_before(state, tenant) => {
+            Expected::Deleted { is_erased: found.is_erased }
+        }
+        _ => source,
     }
 }
 

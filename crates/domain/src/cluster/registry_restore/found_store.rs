@@ -27,6 +27,18 @@ pub struct Inventory {
     pub backups: BTreeMap<TenantId, BTreeSet<BackupId>>,
     /// Whether the store has the marker of an audit store.
     pub has_audit_records: bool,
+    /// The archives that lack a WAL segment after the start of their newest base backup, by folder. The value is the
+    /// name of the first segment after the gap.
+    pub gaps: BTreeMap<String, String>,
+    /// The deletion markers of the tenants that the registry's backup lists.
+    pub deletions: BTreeMap<TenantId, FoundDeletion>,
+}
+
+/// One tenant's deletion marker in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundDeletion {
+    pub at: Stamp,
+    pub is_erased: bool,
 }
 
 /// One WAL archive in the store.

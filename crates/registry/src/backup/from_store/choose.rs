@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use reeve_domain::cluster::registry_restore::found_store::Note;
-use reeve_storage::store::{Location, Reason, Store};
+use reeve_storage::store::{Location, Reason};
 
 use super::Request;
 use crate::backup::BackupError;
@@ -48,7 +48,14 @@ pub(super) async fn newest_intact(
     let mut first_damage = None;
     for (index, name) in names.iter().enumerate() {
         let file = request.work.join(format!("{index}.snapshot"));
-        match download(&store, name, &file, root).await {
+        let stored = StoredBackup::named(store.clone(), name).await;
+        // `name` may be a completion marker. If that marker is intact, any damage is in the file that it names.
+        let name = stored.as_ref().map_or(name.as_str(), StoredBackup::name).to_owned();
+        let opened = match stored {
+            Ok(stored) => download(&stored, &file, root).await,
+            Err(error) => Err(error),
+        };
+        match opened {
             Ok(backup) => return Ok((file, backup)),
             Err(error) if is_damage(&error) => {
                 let what =
@@ -65,12 +72,10 @@ pub(super) async fn newest_intact(
 }
 
 async fn download(
-    store: &Store,
-    name: &str,
+    stored: &StoredBackup,
     file: &Path,
     root: &KeyRing,
 ) -> Result<OpenedBackup, BackupStoreError> {
-    let stored = StoredBackup::named(store.clone(), name).await?;
     stored.fetch(file).await?;
     Ok(OpenedBackup::read(file, stored.sum(), root)?)
 }

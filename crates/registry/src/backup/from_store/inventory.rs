@@ -1,4 +1,4 @@
-//! Lists the WAL archives and the tenants' backups in a store.
+//! Lists the WAL archives, the tenants' backups and the deletion markers in a store.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,15 @@ use futures::{StreamExt, TryStreamExt, stream};
 use reeve_domain::audit::store::layout::MARKER;
 use reeve_domain::backup::wal_archive::Range;
 use reeve_domain::backup::{Backup, BackupRef, Kind, Status};
-use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, Inventory, Note};
+use reeve_domain::cluster::registry_restore::found_store::{
+    self, FoundArchive, FoundDeletion, Inventory, Note,
+};
 use reeve_domain::values::Name;
 use reeve_domain::{BackupId, Stamp, State, TenantId};
 use reeve_keys::tenant_key;
-use reeve_storage::backup::pgbackrest::{ROOT, STANZA};
-use reeve_storage::backup::{self, Manifest, Repository};
+use reeve_storage::backup::pgbackrest::{self, ROOT, STANZA};
+use reeve_storage::backup::wal::Segment;
+use reeve_storage::backup::{self, Manifest, Repository, deletion};
 use reeve_storage::store::{Reason, Store, StoreError};
 
 use crate::keys::KeyRing;
@@ -22,7 +25,8 @@ pub(super) async fn take(store: &Store, url: &str) -> Result<Inventory, StoreErr
     let has_audit_records = store.read(MARKER).await?.is_some();
     let mut inventory = Inventory { url: url.to_owned(), has_audit_records, ..Inventory::default() };
     for folder in backup::folders(store, ROOT).await? {
-        if let Some(found) = archive(store, &folder).await? {
+        if let Some((found, after_gap)) = archive(store, &folder).await? {
+            inventory.gaps.extend(after_gap.map(|segment| (folder.clone(), segment.to_string())));
             inventory.archives.insert(folder, found);
         }
     }
@@ -39,17 +43,18 @@ async fn backup_ids(store: &Store, tenant: TenantId) -> Result<(TenantId, BTreeS
 }
 
 /// Describes an archive from the names and times of its files, without pgBackRest. Returns `None` if the archive has
-/// no finished base backup.
+/// no finished base backup. Also returns the result of [`first_after_gap`].
 ///
 /// ```text
 /// backup/reeve/LABEL/backup.manifest    written when a base backup ends
 /// archive/reeve/15-1/TIMELINE/SEGMENT   the folder's name begins with PostgreSQL's major version
 /// ```
-async fn archive(store: &Store, folder: &str) -> Result<Option<FoundArchive>, StoreError> {
+async fn archive(store: &Store, folder: &str) -> Result<Option<(FoundArchive, Option<Segment>)>, StoreError> {
     let root = store.path(&format!("{ROOT}/{folder}"));
     let prefix = format!("{root}/");
     let mut bases = BTreeSet::new();
     let mut newest: Option<(Stamp, u32)> = None;
+    let mut wal_files = Vec::new();
     let mut listing = store.objects().list(Some(&root));
     while let Some(object) = listing.try_next().await.map_err(|error| StoreError::of_store(&error))? {
         let written = Stamp(u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0));
@@ -59,17 +64,55 @@ async fn archive(store: &Store, folder: &str) -> Result<Option<FoundArchive>, St
             ["backup", STANZA, _, "backup.manifest"] => {
                 bases.insert(written);
             }
-            ["archive", STANZA, server, _, _] => {
+            ["archive", STANZA, server, _, name] => {
+                wal_files.push(name.to_owned());
                 let postgres = server.split('-').next().and_then(|major| major.parse::<u32>().ok());
                 newest = newest.max(postgres.map(|postgres| (written, postgres)));
             }
             _ => {}
         }
     }
-    Ok(bases.first().zip(newest).map(|(from, (until, postgres))| FoundArchive {
+    let found = bases.first().zip(newest).map(|(from, (until, postgres))| FoundArchive {
         postgres,
         range: Range { from: *from, until: until.max(*from) },
-    }))
+    });
+    Ok(found.map(|found| (found, first_after_gap(&wal_files))))
+}
+
+/// Looks for a gap in the WAL after the start of the newest base backup, and returns the first segment after that gap.
+/// `names` are an archive's WAL files. For each base backup, PostgreSQL archives a file `FIRST_SEGMENT.OFFSET.backup`.
+///
+/// The timelines' history files are encrypted, so a segment counts as present if any timeline has its number.
+fn first_after_gap(names: &[String]) -> Option<Segment> {
+    let starts =
+        names.iter().filter_map(|name| Segment::parse(name.strip_suffix(".backup")?.split_once('.')?.0));
+    let start = starts.max()?;
+    let present: BTreeSet<Segment> = names.iter().flat_map(|name| pgbackrest::segments(name)).collect();
+    let numbers: BTreeSet<u64> = present.iter().map(|segment| segment.number).collect();
+    let missing = (start.number..present.last()?.number).find(|number| !numbers.contains(number))?;
+    present.into_iter().filter(|segment| segment.number > missing).min_by_key(|segment| segment.number)
+}
+
+/// Adds the deletion markers of the registry's tenants to the inventory. Returns a note for each marker that cannot be
+/// read. Such a marker does not stop a recovery.
+pub(super) async fn read_deletions(store: &Store, state: &State, inventory: &mut Inventory) -> Vec<Note> {
+    let reads = stream::iter(state.tenants.keys()).map(|id| deletion::read(store, id.as_str()));
+    let read: Vec<_> = reads.buffered(TENANTS_AT_ONCE).collect().await;
+    let mut notes = Vec::new();
+    for (id, marker) in state.tenants.keys().zip(read) {
+        match marker {
+            Ok(Some(marker)) => {
+                let at = Stamp(marker.micros.unsigned_abs() / 1_000);
+                inventory.deletions.insert(id.clone(), FoundDeletion { at, is_erased: marker.is_erased });
+            }
+            Ok(None) => {}
+            Err(error) => notes.push(Note::new(
+                format!("not checked: whether {id} was deleted after the registry's backup: {error}"),
+                "if it was, delete the tenant again after the recovery",
+            )),
+        }
+    }
+    notes
 }
 
 /// Returns the complete tenant backups that were taken after the registry's backup. `name` is the store's name in the
@@ -159,5 +202,30 @@ fn listed(at: BackupRef, manifest: &Manifest) -> Backup {
         applied_version: None,
         load: None,
         copied: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_gap_after_the_start_of_the_newest_base_backup_counts() {
+        let segment = |(timeline, number): (u32, u64)| Segment { timeline, number };
+        for (starts, present, expected) in [
+            (vec![2], vec![(1, 2), (1, 3), (1, 4)], None),
+            (vec![2], vec![(1, 2), (1, 5), (1, 6)], Some((1, 5))),
+            (vec![2], vec![(1, 1), (1, 3)], Some((1, 3))),
+            (vec![2, 5], vec![(1, 2), (1, 5), (1, 6)], None),
+            // The first timeline went on after the second had branched off.
+            (vec![2], vec![(1, 2), (1, 3), (1, 9), (2, 3), (2, 4)], None),
+            (vec![2], vec![(1, 2), (2, 3), (2, 5)], Some((2, 5))),
+            (vec![], vec![(1, 2), (1, 5)], None),
+        ] {
+            let starts = starts.iter().map(|number| format!("{}.00000028.backup", segment((1, *number))));
+            let files = present.iter().map(|one| format!("{}-0a.zst", segment(*one)));
+            let names: Vec<String> = starts.chain(files).collect();
+            assert_eq!(first_after_gap(&names), expected.map(segment), "{names:?}");
+        }
     }
 }

@@ -77,6 +77,7 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
         return Err(Error::Unfit(why));
     }
     notes.extend(open_keys(&store, &root, state, &mut inventory).await?);
+    notes.extend(inventory::read_deletions(&store, state, &mut inventory).await);
     let recorded = found_store::identify(state, &inventory).map_err(Error::Unfit)?.clone();
     let newer =
         inventory::newer_backups(&store, &recorded.name, &root, state, &inventory, &mut notes).await?;

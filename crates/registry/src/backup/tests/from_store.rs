@@ -56,11 +56,20 @@ async fn a_moved_store_is_restored_from_its_newest_intact_backup() {
         put(&folder, &format!("instances/{archive}/archive/reeve/15-1/0000000100000000/segment.zst"), b"");
     }
     put(&folder, "instances/vn-1.7.0/backup/reeve/20260101-000000F/backup.manifest", b"");
+    // A backup with a completion marker is named by its own file.
+    let marked = "hospital-c-1-1764000002000-r10-n1-0000000a.snapshot";
+    let marker = json!({
+        "format": 1, "cluster_id": "c-1", "file": marked, "bytes": 0, "sha256": "", "revision": 10,
+        "saved_ms": 1_764_000_002_000_u64, "node": 1,
+    });
+    put(&folder, "registry/hospital-c-1-1764000002000.kept", marker.to_string().as_bytes());
+    put(&folder, &format!("registry/{marked}"), &file[..file.len() / 2]);
     let out = dir.path().join("new");
     let node = json!({ "out": out, "api": "n9.example:7400", "peer": "n9.example:7401", "admin": "vera" });
     let made = read(&folder, KEY, node).await.unwrap();
     let notes = made["forecast"]["notes"].to_string();
     assert!(notes.contains("r9.snapshot is damaged"), "{notes}");
+    assert!(notes.contains(&format!("{marked} is damaged")) && !notes.contains(".kept"), "{notes}");
     assert!(notes.contains("vn-1.7.0") && !notes.contains("vn-2.8.0"), "{notes}");
 
     let data = out.join(format!("n{}/data", made["node_id"]));

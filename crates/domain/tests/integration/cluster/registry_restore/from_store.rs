@@ -6,7 +6,7 @@ use reeve_domain::audit::store::{self as audit_store, UsedStore};
 use reeve_domain::backup::wal_archive::{self, Range};
 use reeve_domain::backup::{Backup, Command, store};
 use reeve_domain::cluster::registry_restore::forecast::{self, Expected, Forecast, Obstacle};
-use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, Inventory};
+use reeve_domain::cluster::registry_restore::found_store::{self, FoundArchive, FoundDeletion, Inventory};
 use reeve_domain::{BackupId, Stamp, State};
 
 use crate::backup::fixture::{HOUR, add_store, tenant};
@@ -67,6 +67,25 @@ fn an_archive_is_used_to_its_real_end_whatever_the_backup_lists() {
     assert!(wal_archive::of(&state, &name("vn-1")).is_empty());
     assert_eq!(source(&forecast), &Expected::Nothing);
     assert!(has_note(&forecast, "vn-1.42.0 is not in the store"), "{forecast:?}");
+}
+
+#[test]
+fn a_gap_in_the_archive_and_a_current_deletion_marker_are_forecast() {
+    let world = archiving();
+    let end = Stamp(world.now + HOUR);
+    let mut found = inventory(MOVED, &[("vn-1.1.0", end.0)]);
+    let expected = |found: &Inventory| source(&adopt(&world, found, Vec::new()).1).clone();
+    // A marker from before the tenant's creation is outdated.
+    for (at, is_erased, wanted) in [
+        (end, false, Expected::Deleted { is_erased: false }),
+        (end, true, Expected::Deleted { is_erased: true }),
+        (Stamp(0), true, Expected::Archive(end)),
+    ] {
+        found.deletions.insert(tenant(1), FoundDeletion { at, is_erased });
+        assert_eq!(expected(&found), wanted);
+    }
+    found.gaps.insert("vn-1.1.0".to_owned(), "000000010000000000000007".to_owned());
+    assert_eq!(expected(&found), Expected::ArchiveWithGap("000000010000000000000007".to_owned()));
 }
 
 #[test]

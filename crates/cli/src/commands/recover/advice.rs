@@ -1,0 +1,254 @@
+//! Works out each tenant's row and the notes of a report, with the commands that the operator should run next.
+
+use std::collections::BTreeSet;
+
+use reeve_domain::backup::restore::differences::RESTORE_DIFFERS;
+use reeve_domain::cluster::registry_restore::forecast::{
+    Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
+};
+use reeve_domain::cluster::registry_restore::found_store::Note;
+use reeve_domain::relocation::evacuation::WAL_MISSING;
+use reeve_domain::tenant::Status;
+use serde::Serialize;
+
+use super::key;
+use super::outcome::{Outcome, State};
+use super::progress::Progress;
+use crate::commands::host::machine::Machine;
+use crate::output::to_the_second;
+
+const GUIDE: &str = "docs/guides/disaster-recovery.md";
+
+/// The inputs of a report.
+pub(super) struct Facts<'a> {
+    pub forecast: &'a Forecast,
+    pub answering: &'a BTreeSet<String>,
+    pub postgres: Option<u32>,
+    /// `None` in a dry run, unless an earlier run has begun the recovery.
+    pub progress: Option<&'a Progress>,
+    pub is_dry_run: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct Row {
+    pub tenant: String,
+    pub id: String,
+    /// The group that the tenant was on in the registry's backup.
+    pub from_group: String,
+    #[serde(flatten)]
+    pub outcome: Outcome,
+    /// What the operator should do next, if the tenant was not recovered. Each line is one choice.
+    pub next: String,
+}
+
+impl Facts<'_> {
+    pub(super) fn obstacle(&self, group: &GroupForecast) -> Option<Obstacle> {
+        let is_lost = self.progress.is_some_and(|progress| progress.lost.contains(&group.name));
+        self.forecast.obstacle(group, self.answering, self.postgres).filter(|_| !is_lost)
+    }
+
+    pub(super) fn row(&self, group: &GroupForecast, tenant: &TenantForecast) -> Row {
+        let (name, slug) = (&group.name, &tenant.slug);
+        let retry = self.group_recover(group, &format!("--tenants {slug}"));
+        let give_up = format!("reeve tenant delete {slug} --no-backup");
+        let (outcome, next) = match (self.known(tenant), self.obstacle(group), &tenant.source) {
+            (Some(known), ..) if known.state == State::Stuck => {
+                (known.clone(), format!("reeve op get {}", known.operation))
+            }
+            (Some(known), ..) if known.state != State::NotRecovered => (known.clone(), String::new()),
+            (_, Some(obstacle), _) => {
+                let note = left_alone(group, &obstacle);
+                (Outcome::failed(note.what), note.next)
+            }
+            (_, _, Expected::OtherStore(store)) => (
+                Outcome::failed(format!("its newest data is in the store {store}")),
+                format!("make that store reachable, then run: {retry}"),
+            ),
+            (_, _, Expected::Unfinished(Status::Provisioning)) => (
+                Outcome::failed(
+                    "it was being created in the registry's backup; the WAL archive may hold its database"
+                        .to_owned(),
+                ),
+                format!("reeve tenant reclaim {} {slug}", tenant.id),
+            ),
+            (_, _, Expected::Unfinished(status)) => {
+                (Outcome::failed(format!("it was {} in the registry's backup", status.as_str())), give_up)
+            }
+            (known, _, Expected::Nothing) => {
+                let none = || Outcome::failed("it is in no WAL archive and has no backup".to_owned());
+                (known.cloned().unwrap_or_else(none), give_up)
+            }
+            (Some(known), ..) => (known.clone(), self.after_failure(group, tenant, known)),
+            _ if !self.is_dry_run => (
+                Outcome::failed(format!("it was no longer on {name}")),
+                format!("reeve tenant status {slug}"),
+            ),
+            (_, _, Expected::Archive(end)) => (Outcome::expected("archive", end.rfc3339()), String::new()),
+            (_, _, Expected::ArchiveWithGap(after)) => (
+                Outcome::failed(format!("its WAL archive in this store lacks the segment before {after}")),
+                "put the missing file back\nor recover anyway; the report then gives the command that stops at the gap"
+                    .to_owned(),
+            ),
+            (_, _, Expected::Deleted { is_erased }) => {
+                let what = if *is_erased { "erased" } else { "deleted" };
+                let why = format!("the store records that it was {what} after the registry's backup");
+                (Outcome::deleted(why), String::new())
+            }
+            (_, _, Expected::Backup(taken)) => (Outcome::expected("backup", taken.rfc3339()), String::new()),
+        };
+        Row {
+            tenant: slug.to_string(),
+            id: tenant.id.to_string(),
+            from_group: name.to_string(),
+            outcome,
+            next,
+        }
+    }
+
+    fn known(&self, tenant: &TenantForecast) -> Option<&Outcome> {
+        self.progress?.outcomes.get(tenant.id.as_str())
+    }
+
+    fn group_recover(&self, group: &GroupForecast, flags: &str) -> String {
+        let name = &group.name;
+        format!("reeve group recover {name} --to {} {flags} --confirm {name}", self.forecast.new_group)
+    }
+
+    /// The choices after a tenant's recovery has failed. The error may advise a flag that only `reeve group recover`
+    /// has, so each choice that needs a flag is a complete command.
+    fn after_failure(&self, group: &GroupForecast, tenant: &TenantForecast, failed: &Outcome) -> String {
+        let alone = |flag: &str| self.group_recover(group, &format!("--tenants {} {flag}", tenant.slug));
+        let is_gap =
+            |outcome: &&Outcome| outcome.state == State::NotRecovered && outcome.reason == WAL_MISSING;
+        // If a whole server is not restored, only the first tenant has the error. The other tenants have no code.
+        let gap = match failed.reason.is_empty() {
+            true => group.tenants.iter().filter_map(|other| self.known(other)).find(is_gap),
+            false => Some(failed).filter(is_gap),
+        };
+        let mut choices = match (gap, failed.reason.as_str()) {
+            (Some(gap), _) => {
+                let command = |time: &str| self.group_recover(group, &format!("--time {time}"));
+                let stop_early = match advised_time(&gap.error) {
+                    Some(time) => format!("give up the group's later commits: {}", command(time)),
+                    None => format!(
+                        "give up the group's later commits, if `reeve op get {}` names a time: {}",
+                        gap.operation,
+                        command("TIME")
+                    ),
+                };
+                vec!["put an intact file back, and repeat `reeve recover`".to_owned(), stop_early]
+            }
+            (None, RESTORE_DIFFERS) => vec![
+                format!("accept definitions that differ: {}", alone("--accept-differences")),
+                format!("accept rows that differ too: {}", alone("--accept-row-differences")),
+            ],
+            (None, "") => vec!["fix the cause, and repeat `reeve recover`".to_owned()],
+            (None, code) => vec![format!("see `reeve explain {code}`, and repeat `reeve recover`")],
+        };
+        choices.extend(tenant.backup.filter(|_| failed.method != "backup").map(|taken| {
+            format!("load its backup of {}: {}", to_the_second(&taken.rfc3339()), alone("--from-backups"))
+        }));
+        choices.join("\nor ")
+    }
+
+    pub(super) fn notes(&self, machine: Option<&Machine>, key: &str) -> Vec<Note> {
+        let forecast = self.forecast;
+        let mut notes = vec![Note::new(
+            format!(
+                "the registry has lost its changes after {}, such as enrollments, revocations, new domains and holds",
+                to_the_second(&forecast.saved.rfc3339())
+            ),
+            format!("repeat them; see \"After the recovery\" in {GUIDE}"),
+        )];
+        notes.extend(forecast.notes.iter().cloned());
+        for group in &forecast.groups {
+            match self.obstacle(group) {
+                // Only a group without tenants needs a note. For other groups, the tenants' rows show the obstacle.
+                Some(obstacle) if group.tenants.is_empty() => notes.push(left_alone(group, &obstacle)),
+                None if group.has_settings => notes.push(Note::new(
+                    format!("{} does not get the PostgreSQL settings of {}", forecast.new_group, group.name),
+                    format!("reeve group config get {}", group.name),
+                )),
+                _ => {}
+            }
+        }
+        let lost = forecast.groups.iter().filter(|group| self.obstacle(group).is_none());
+        let agents = lost.flat_map(|group| &group.agents);
+        let revocations: Vec<String> = agents
+            .map(|agent| format!("reeve principal revoke agent/{agent} --confirm agent/{agent}"))
+            .collect();
+        if !revocations.is_empty() {
+            notes.push(Note::new(
+                "a recovery does not revoke the lost hosts' agents, because a revoked agent cannot learn that its \
+                 group is fenced. Revoke each agent once its host cannot start again",
+                revocations.join("\n"),
+            ));
+        }
+        let Some(machine) = machine else {
+            notes.push(Note::new("not checked: this machine", "repeat the dry run with sudo"));
+            return notes;
+        };
+        let address = machine.advertised().api;
+        if !forecast.nodes.contains(&address) {
+            notes.push(Note::new(
+                format!(
+                    "services and people keep their identities, but know the address {}",
+                    forecast.nodes.join(", ")
+                ),
+                format!("give them the address {address}"),
+            ));
+        }
+        if machine.allows_only_itself() {
+            notes.push(Note::new(
+                "without --allow, a tenant that has no allowlist accepts connections only from this machine",
+                "add your services' networks to postgres.default_cidrs in agent.toml, and restart the agent",
+            ));
+        }
+        if key::is_recovery_key(key) {
+            let copy = machine.account.folder(&forecast.cluster).join("root.key");
+            notes.push(Note::new(
+                format!(
+                    "the recovery key is kept in {} and {}",
+                    machine.root_key().display(),
+                    copy.display()
+                ),
+                "see \"After a restore of the registry\" in docs/guides/keys.md",
+            ));
+        }
+        notes
+    }
+}
+
+/// The time that an error advises for `--time`. The time is only quoted to the operator. `None` if the error names no
+/// time, or was cut off before the end of that time.
+fn advised_time(error: &str) -> Option<&str> {
+    let time = error.rsplit_once("--time ")?.1.split_whitespace().next()?;
+    time.parse::<jiff::Timestamp>().is_ok().then_some(time)
+}
+
+/// Explains why a group is not recovered, and what the operator should do next.
+fn left_alone(group: &GroupForecast, obstacle: &Obstacle) -> Note {
+    let GroupForecast { name, region, primary, .. } = group;
+    let recover = format!("reeve group fence {name}; reeve group recover {name} --to GROUP");
+    match obstacle {
+        Obstacle::External => Note::new(
+            format!("{name} is an external group, whose server Reeve does not restore"),
+            format!(
+                "if its agent is lost: reeve host invite agent HOST --name {primary} --region {region} --group {name} \
+                 --external URL"
+            ),
+        ),
+        Obstacle::Answers(address) => Note::new(
+            format!("a server of {name} answers at {address}, so the group is left alone"),
+            "give its agents the new registry's address; or stop the server for good, and repeat the command",
+        ),
+        Obstacle::OtherRegion => Note::new(
+            format!("{name} is in the region {region}, and this store is not"),
+            format!("add a group in {region}, then run: {recover}"),
+        ),
+        Obstacle::OtherVersion(major) => Note::new(
+            format!("{name} ran PostgreSQL {major}, and the new group does not"),
+            format!("add a group with PostgreSQL {major}, then run: {recover}"),
+        ),
+    }
+}

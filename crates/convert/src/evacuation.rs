@@ -15,6 +15,9 @@ use crate::{operation, time};
 use reeve_proto::v1::evacuated_tenant::{Method as WireMethod, State as WireState};
 use reeve_proto::{error, v1};
 
+const MAY_HAVE_MOVED: &str = "the tenant came back from its last backup. If the tenant moved after the registry's \
+    backup, the other group has newer rows";
+
 /// An evacuation with each of its tenants.
 pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
     let (kind, to) = match &from.plan {
@@ -33,9 +36,16 @@ pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuat
     // that step apply to every tenant on the server.
     let shared = from.tenants.iter().flat_map(steps_of);
     let shared: Vec<_> = shared.filter(|step| step.goal == Goal::RestoreServer).collect();
+    let may_have_moved = unknown_databases::are_sought(state)
+        && matches!(&from.plan, Plan::Recover(recovery) if recovery.method != Method::Backup);
     let warnings = |entry: &Entry| match (&entry.progress, entry.method) {
         (Progress::Done, Method::Server) => {
             operation::warnings(shared.iter().copied().chain(steps_of(entry)))
+        }
+        (Progress::Done, Method::Backup) if may_have_moved => {
+            let mut all = operation::warnings(steps_of(entry));
+            all.push(MAY_HAVE_MOVED.to_owned());
+            all
         }
         (Progress::Done, _) => operation::warnings(steps_of(entry)),
         _ => Vec::new(),
@@ -73,7 +83,7 @@ fn unknown(state: &State, from: &Evacuation) -> Vec<v1::UnknownDatabase> {
     let all = from.listing.iter().flat_map(|listing| &listing.unknown);
     all.filter(|(id, _)| !state.tombstones.contains_key(*id))
         .map(|(id, kept_on)| {
-            let elsewhere = state.tenant(id).ok().filter(|tenant| tenant.has_database());
+            let elsewhere = unknown_databases::tenant_in_use(state, id);
             v1::UnknownDatabase {
                 name: id.to_string(),
                 group: kept_on.as_ref().map(ToString::to_string).unwrap_or_default(),

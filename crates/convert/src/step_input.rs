@@ -64,6 +64,7 @@ pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<
             Input::LoadDatabase(load_backup(staged(), &drill.take.backup))
         }
         (Task::TimeDrill(_), Goal::DropSideDatabase) => drop(vec![staged()]),
+        (Task::ListArchive(listing), _) => list_archive(&listing.archive, listing.micros),
         (Task::Expire(expire), Goal::DropSideDatabase) => drop(expire.databases.clone()),
         (Task::Expire(expire), Goal::DeleteBackups) => Input::DeleteBackups(v1::DeleteBackups {
             backups: expire.backups.iter().map(backup_ref).collect(),
@@ -155,7 +156,7 @@ fn export_input(operation: &Operation, export: &Export) -> Input {
 fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: Goal) -> Option<Input> {
     let staged = backup::staged_database(&operation.tenant, &operation.id);
     let keep_as = backup::kept_database(&operation.tenant, &operation.id);
-    let is_reclaim = restore.purpose == Purpose::Reclaim;
+    let is_reclaim = restore.is_reclaim();
     Some(match (&restore.source, goal) {
         (_, Goal::CreateRoles) if matches!(restore.purpose, Purpose::Recover { .. } | Purpose::Reclaim) => {
             let target = &state.tenants.get(&operation.tenant)?.placement.group;
@@ -166,11 +167,7 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
                 keeps_existing: is_reclaim || is_kept,
             })
         }
-        (Source::Archive { archive, micros, .. }, Goal::ListArchive) => Input::ListArchive(v1::PointInTime {
-            archive: Some(wal_archive::archive_ref(archive)),
-            time: micros.map(time::from_micros),
-            or_end: false,
-        }),
+        (Source::Archive { archive, micros, .. }, Goal::ListArchive) => list_archive(archive, *micros),
         (Source::Archive { archive, micros, take, or_end }, Goal::TakeBackup) => {
             Input::TakeBackup(v1::TakeBackup {
                 point_in_time: Some(v1::PointInTime {
@@ -224,6 +221,14 @@ fn restore_input(state: &State, operation: &Operation, restore: &Restore, goal: 
             Input::DropSideDatabase(v1::DropSideDatabase { databases: vec![keep_as] })
         }
         _ => return None,
+    })
+}
+
+fn list_archive(archive: &backup::wal_archive::ArchiveRef, micros: Option<i64>) -> Input {
+    Input::ListArchive(v1::PointInTime {
+        archive: Some(wal_archive::archive_ref(archive)),
+        time: micros.map(time::from_micros),
+        or_end: false,
     })
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::list_archive;
 use super::online::Options;
 use super::trial;
 use super::unknown_databases::{self, Listing};
@@ -101,6 +102,9 @@ pub struct Evacuation {
     /// registry was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<Listing>,
+    /// The operation that lists the archive, if no tenant's recovery has made the listing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing_operation: Option<OperationId>,
 }
 
 /// One tenant of an evacuation.
@@ -211,6 +215,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
         stopped: None,
         options: order.options,
         listing: None,
+        listing_operation: None,
         checks: match &order.plan {
             Plan::Upgrade(upgrade) => upgrade.check(state, group)?,
             Plan::Drain { .. } | Plan::Recover(_) => Vec::new(),
@@ -235,7 +240,9 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     if matches!(&order.plan, Plan::Upgrade(upgrade) if !upgrade.trial_only) {
         state.cordoned.insert(order.group.clone());
     }
-    evacuation.ended = evacuation.tenants.is_empty().then_some(at);
+    let is_idle =
+        evacuation.tenants.is_empty() && list_archive::wanted(state, &order.group, &evacuation).is_none();
+    evacuation.ended = is_idle.then_some(at);
     state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
     Ok(changed(&order.group))
 }
@@ -258,7 +265,7 @@ fn selected_tenants<'a>(state: &'a State, order: &Start) -> Result<Vec<&'a Tenan
 pub fn due(state: &State) -> Vec<Name> {
     let is_due = |e: &Evacuation| {
         e.ended.is_none()
-            && (e.is_finished()
+            && (e.may_end(state)
                 || e.next(state).is_some()
                 || e.tenants.iter().any(|entry| e.outcome(state, entry).is_some()))
     };
@@ -280,7 +287,10 @@ pub(crate) fn advance(state: &mut State, at: Stamp, order: &Advance) -> Result<C
         started = evacuation.start_tenant(state, at, &order.group, index, order.operation.clone());
         evacuation.review_upgrade();
     }
-    evacuation.ended = evacuation.is_finished().then_some(at);
+    if started.is_none() && evacuation.is_finished() {
+        started = list_archive::advance(state, at, &order.group, &mut evacuation, order.operation.clone());
+    }
+    evacuation.ended = evacuation.may_end(state).then_some(at);
     state.evacuations.insert(order.group.clone(), Arc::new(evacuation));
     Ok(started.unwrap_or_else(|| changed(&order.group)))
 }
@@ -299,7 +309,10 @@ pub(crate) fn cancel(state: &mut State, at: Stamp, order: &Cancel) -> Result<Cha
             let cancelled = operation::cancel(state, at, operation::Cancel { operation, reason })?;
             change = if cancelled.happened { cancelled } else { change };
         }
-    } else if evacuation.server.is_some() && evacuation.is_target_ready(state) {
+    } else if evacuation.server.is_some()
+        && evacuation.is_target_ready(state)
+        && evacuation.listing_operation.is_none()
+    {
         // The whole server has already been restored on the target, so it is too late to cancel.
         let why = "its server is restored already, and the last tenants are being taken over; wait for that";
         return Err(Refusal::field("group", why));
@@ -449,7 +462,7 @@ impl Evacuation {
         }
     }
 
-    fn is_target_fenced(&self, state: &State) -> bool {
+    pub(super) fn is_target_fenced(&self, state: &State) -> bool {
         let target = self.target().and_then(|name| state.groups.get(name));
         target.is_some_and(|group| group.fenced)
     }
@@ -469,6 +482,10 @@ impl Evacuation {
 
     fn is_finished(&self) -> bool {
         self.count(&Progress::Running) == 0 && (self.stopped.is_some() || self.count(&Progress::Waiting) == 0)
+    }
+
+    fn may_end(&self, state: &State) -> bool {
+        self.is_finished() && !list_archive::is_awaited(state, self)
     }
 
     /// The index of the tenant whose operation may start now. While the target is restarting, the tenants wait. If the

@@ -12,13 +12,14 @@ use super::evacuation::{self, Evacuation, Plan};
 use super::move_tenant;
 use crate::backup::DAY_MS;
 use crate::backup::deleted::marker;
-use crate::backup::restore::{Purpose, Restore, interrupted, window};
-use crate::backup::wal_archive::{self, ArchiveRef};
+use crate::backup::restore::{Purpose, Restore, interrupted, onboarding, window};
+use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS};
 use crate::cluster::version::RELEASE_0_4;
 use crate::ids::{Stamp, TenantId};
 use crate::machine::frozen_text::ORPHANED_DATABASE;
 use crate::machine::operation::Task;
 use crate::machine::state::State;
+use crate::tenant::Tenant;
 use crate::tenant::isolation::Finding;
 use crate::values::Name;
 
@@ -73,7 +74,13 @@ pub(crate) fn needs_listing(state: &State, lost: &Name) -> bool {
 
 /// Whether the registry knows what became of a tenant's database on a lost group: the tenant is recovered from that
 /// group, has moved, or was deleted.
-fn is_known(state: &State, lost: &Name, id: &TenantId) -> bool {
+///
+/// `end` is the end of the group's archive. If a tenant left the group earlier and still has a database in the archive,
+/// the tenant has probably moved back after the registry's backup. That database is therefore unknown.
+fn is_known(state: &State, lost: &Name, id: &TenantId, end: Stamp) -> bool {
+    let is_to_be_recovered = |tenant: &Tenant| {
+        tenant.placement.group == *lost && (tenant.has_database() || onboarding::is_unresolved(state, tenant))
+    };
     let task = state.holder(id).and_then(|operation| operation.task.as_deref());
     let is_being_recovered = matches!(
         task,
@@ -83,8 +90,8 @@ fn is_known(state: &State, lost: &Name, id: &TenantId) -> bool {
     is_being_recovered
         || unfinished.is_some_and(|recovery| recovery.from == lost)
         || state.tombstones.contains_key(id)
-        || state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *lost && tenant.has_database())
-        || window::has_left(state, id, lost)
+        || state.tenant(id).is_ok_and(is_to_be_recovered)
+        || window::has_left_since(state, id, lost, end)
         || move_tenant::involves(state, id, lost)
 }
 
@@ -94,8 +101,11 @@ pub fn known<'a>(state: &'a State, archive: &ArchiveRef) -> Vec<&'a TenantId> {
     // Leave out the tenants that were deleted before the archive begins, because there may be very many.
     let first = wal_archive::find(state, archive).and_then(|found| found.ranges().first());
     let begins = first.map_or(Stamp(0), |range| range.from);
+    // An archive may extend past its last report by up to `REFRESH_MS`.
+    let last = wal_archive::find(state, archive).and_then(|found| found.ranges().last());
+    let end = last.map_or(Stamp(0), |range| range.until.plus_millis(REFRESH_MS));
     let deleted = state.tombstones.iter().filter(|(_, at)| **at >= begins).map(|(id, _)| id);
-    deleted.chain(state.tenants.keys().filter(|id| is_known(state, &archive.group, id))).collect()
+    deleted.chain(state.tenants.keys().filter(|id| is_known(state, &archive.group, id, end))).collect()
 }
 
 /// Records the listing of a lost group's archive in the group's recovery.
@@ -109,7 +119,7 @@ pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
     let mut listing = Listing { micros: recovery.micros, ..evacuation.listing.clone().unwrap_or_default() };
     for id in &listed.databases {
         let is_reclaimed = state.tenant(id).is_ok_and(|tenant| tenant.created > listed.data_time);
-        if !is_reclaimed && !is_known(state, lost, id) {
+        if !is_reclaimed && !is_known(state, lost, id, listed.data_time) {
             listing.unknown.entry(id.clone()).or_default();
         }
     }
@@ -120,6 +130,8 @@ pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
             && !listed.leftovers.contains(*id)
             && seen.is_some_and(|seen| seen < listed.data_time)
             && !interrupted::is_arrival_assumed(state, id)
+            // A tenant whose database was found on another group has moved.
+            && places(state, id).is_empty()
     };
     listing.dropped =
         evacuation.tenants.iter().map(|entry| &entry.tenant).filter(is_dropped).cloned().collect();
@@ -194,6 +206,25 @@ pub fn archived_by<'a>(state: &'a State, id: &TenantId) -> Option<&'a Name> {
     listed(state).find(|one| one.id == id).map(|one| one.lost)
 }
 
+/// The groups from which this unknown database can be reclaimed: running groups that keep it, and lost groups that
+/// have it only in their WAL archives.
+pub(crate) fn places<'a>(state: &'a State, id: &TenantId) -> BTreeSet<&'a Name> {
+    let found = listed(state).filter(|one| one.id == id).map(|one| one.kept_on.unwrap_or(one.lost));
+    found.chain(kept_on(state, id)).collect()
+}
+
+/// Whether a recovery has left an unknown database on this group's server.
+pub(super) fn are_kept_on(state: &State, group: &Name) -> bool {
+    listed(state).any(|one| one.kept_on == Some(group))
+}
+
+/// The tenant with this id, if it has a database on a group that is not fenced. An unknown database with the same id
+/// cannot be reclaimed then.
+pub fn tenant_in_use<'a>(state: &'a State, id: &TenantId) -> Option<&'a Tenant> {
+    let is_open = |tenant: &Tenant| state.group(&tenant.placement.group).is_ok_and(|group| !group.fenced);
+    state.tenant(id).ok().filter(|tenant| tenant.has_database() && is_open(tenant))
+}
+
 /// Whether the registry has no use for a database of this tenant on this group's server.
 pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
     let is_placed = state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *group);
@@ -237,14 +268,14 @@ pub(crate) fn alerts(state: &State, now: Stamp) -> BTreeMap<&Name, Vec<String>> 
     all.retain(|(group, id)| !is_settled(state, group, id, now));
     let mut details: BTreeMap<&Name, Vec<String>> = BTreeMap::new();
     for (group, id) in all {
-        let detail = match state.tenant(id) {
-            Ok(tenant) if tenant.has_database() => {
+        let detail = match tenant_in_use(state, id) {
+            Some(tenant) => {
                 format!(
                     "database {id} may be newer than its tenant's database on group {}",
                     tenant.placement.group
                 )
             }
-            _ => format!("`reeve tenant reclaim {id} SLUG` makes it a tenant again"),
+            None => format!("`reeve tenant reclaim {id} SLUG` makes it a tenant again"),
         };
         if is_unknown_on(state, group, id) || state.tenant(id).is_ok_and(|tenant| !tenant.has_database()) {
             details.entry(group).or_default().push(detail);

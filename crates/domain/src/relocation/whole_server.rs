@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evacuation::{self, Entry, Evacuation, Method, Progress, Recovery};
-use crate::backup::restore::{Source, window};
+use crate::backup::restore::{Source, onboarding, window};
 use crate::backup::wal_archive::{self, ArchiveRef, REFRESH_MS, Range};
 use crate::group;
 use crate::group::external::features::{self, Feature};
@@ -121,7 +121,9 @@ fn check(
         return Err(format!("only some tenants of group {group} were named"));
     }
     let mut found: Option<(ArchiveRef, Vec<TenantId>)> = None;
-    for tenant in tenants.iter().filter(|t| t.has_database() && t.placement.group == *group) {
+    let may_have_database =
+        |tenant: &Tenant| tenant.has_database() || onboarding::is_unresolved(state, tenant);
+    for tenant in tenants.iter().filter(|t| may_have_database(t) && t.placement.group == *group) {
         group::check_fits(state, tenant, to)?;
         let archive = match recovery.micros {
             Some(micros) => tenants_archive_at(state, tenant, micros).ok(),
@@ -142,12 +144,14 @@ fn check(
     Ok((archive, held))
 }
 
-/// Whether a group still keeps a replaced database, or is about to receive a database from a move or another recovery.
+/// Whether a group keeps a replaced or an unknown database, or is about to receive a database from a move or another
+/// recovery.
 fn has_other_databases(state: &State, group: &Name) -> bool {
     let mut kept = state.backups.values().flat_map(|catalog| &catalog.kept);
     let mut moving = state.open_operations();
     let mut recoveries = state.evacuations.values().filter(|e| e.ended.is_none());
     kept.any(|kept| kept.group == *group)
+        || super::unknown_databases::are_kept_on(state, group)
         || moving.any(|o| super::move_tenant::involves(state, &o.tenant, group))
         || recoveries.any(|evacuation| evacuation.target() == Some(group))
 }

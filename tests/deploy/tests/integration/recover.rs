@@ -175,6 +175,33 @@ fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> 
     Ok(())
 }
 
+#[test]
+fn tenants_are_named_and_reclaimed_if_the_registrys_backup_has_none() -> Result<()> {
+    let dir = test_folder()?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    set_up_machine(&user)?;
+    user.ok("cluster snapshot save early.snapshot")?;
+    let ids = create_tenants(&user)?;
+    for (slug, rows) in TENANTS {
+        fill(&user, slug, rows)?;
+    }
+    archive_wal(&user, "instances")?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+
+    let (_, options) = machine()?;
+    let report =
+        user.json(&format!("recover store --key-file pasted.key --snapshot early.snapshot {options}"))?;
+    ensure!(states(&report).is_empty() && report["archive_listed"] == true, "{report}");
+    ensure!(list(&report["unknown_databases"]).count() == TENANTS.len(), "{report}");
+    for ((slug, rows), id) in TENANTS.into_iter().zip(ids) {
+        ensure!(list(&report["unknown_databases"]).any(|one| one["database"] == id), "{report}");
+        user.ok(&format!("tenant reclaim {} {slug}", text(&id)))?;
+        has_rows(&user, slug, rows)?;
+    }
+    Ok(())
+}
+
 pub fn test_folder() -> Result<TempDir> {
     let dir = tempfile::tempdir()?;
     // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
@@ -182,9 +209,15 @@ pub fn test_folder() -> Result<TempDir> {
     Ok(dir)
 }
 
-/// Sets up a machine in `home`, with a store in `store` and a copy of the root key in `pasted.key`. Creates the
-/// tenants and then the service `portal`, and waits for the first base backup. Returns the tenants' ids.
+/// Sets up a machine with the tenants. Returns the tenants' ids.
 pub fn set_up(user: &User) -> Result<Vec<Value>> {
+    set_up_machine(user)?;
+    create_tenants(user)
+}
+
+/// Sets up a machine in `home`, with a store in `store`, a copy of the root key in `pasted.key`, and the schema channel
+/// `app`.
+fn set_up_machine(user: &User) -> Result<()> {
     let (_, options) = machine()?;
     let key = user.json(&format!("setup --store store {options}"))?["root_key"].take();
     let (start, end) = text(&key).split_at(32);
@@ -193,6 +226,11 @@ pub fn set_up(user: &User) -> Result<Vec<Value>> {
     fs::create_dir(user.0.join("migrations"))?;
     fs::write(user.0.join("migrations/V1__patients.sql"), "CREATE TABLE patient (number integer);")?;
     user.ok("schema push app migrations")?;
+    Ok(())
+}
+
+/// Creates the tenants and then the service `portal`, and waits for the first base backup. Returns the tenants' ids.
+fn create_tenants(user: &User) -> Result<Vec<Value>> {
     let mut ids = Vec::new();
     for (slug, _) in TENANTS {
         user.ok(&format!("tenant create {slug} --region local --channel app --domain {slug}.example"))?;

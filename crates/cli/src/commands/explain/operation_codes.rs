@@ -49,7 +49,7 @@ pub(super) const CODES: &[Row] = &[
     ),
     (
         "RECOVERY_FAILED",
-        "The scratch server could not replay the WAL archive, or the tenant had no database at that time.",
+        "The scratch server could not replay the WAL archive, or the tenant had no complete database at that time.",
         "Try another time, or restore a backup. For a lost group, add --from-backups.",
     ),
     (

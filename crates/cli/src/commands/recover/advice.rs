@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use reeve_client::v1::Evacuation;
 use reeve_domain::backup::restore::differences::RESTORE_DIFFERS;
 use reeve_domain::cluster::registry_restore::forecast::{
     Expected, Forecast, GroupForecast, Obstacle, TenantForecast,
@@ -41,6 +42,24 @@ pub(super) struct Row {
     pub next: String,
 }
 
+impl Row {
+    /// Warns if another lost group had a database of this tenant. The tenant has then probably moved to that group.
+    pub(super) fn note_other_database(&mut self, recoveries: &[Evacuation]) {
+        let has_it = |one: &&Evacuation| {
+            one.group != self.from_group && one.unknown_databases.iter().any(|found| found.name == self.id)
+        };
+        let Some(other) = recoveries.iter().find(has_it) else {
+            return;
+        };
+        let warning =
+            format!("{} also had a database of this tenant, which may have newer rows", other.group);
+        self.outcome.warnings.push(warning);
+        if self.outcome.state == State::NotRecovered {
+            self.next = format!("reeve tenant reclaim {} {}", self.id, self.tenant);
+        }
+    }
+}
+
 impl Facts<'_> {
     pub(super) fn obstacle(&self, group: &GroupForecast) -> Option<Obstacle> {
         let is_lost = self.progress.is_some_and(|progress| progress.lost.contains(&group.name));
@@ -66,7 +85,7 @@ impl Facts<'_> {
             ),
             (_, _, Expected::Unfinished(Status::Provisioning)) => (
                 Outcome::failed(
-                    "it was being created in the registry's backup; the WAL archive may hold its database"
+                    "it was being created in the registry's backup, and its database may be incomplete"
                         .to_owned(),
                 ),
                 format!("reeve tenant reclaim {} {slug}", tenant.id),

@@ -64,10 +64,15 @@ pub(super) async fn recover(
         admin.say(&format!("starting PostgreSQL as the new group {target}"));
         machine.start_agent(admin, &machine.agent_name_in(target), forecast.region.as_str(), target).await?;
     }
-    let mut evacuations = Vec::new();
+    let mut evacuations: Vec<Evacuation> = Vec::new();
     for (group, now) in lost {
         let has_tenants = now.databases > 0;
         evacuations.extend(recover_group(machine, progress, group, has_tenants, admin).await?);
+    }
+    // Read the recoveries again, because a later group's recovery may have brought back the tenant of an earlier
+    // group's unknown database.
+    for recovery in &mut evacuations {
+        *recovery = evacuation::get(admin, &recovery.group).await?;
     }
     // An operator may have completed a stuck operation with `reeve op retry`.
     for outcome in progress.outcomes.values_mut().filter(|outcome| outcome.state == State::Stuck) {
@@ -147,7 +152,7 @@ async fn recover_group(
     let tenants: Vec<String> = named.map(|tenant| tenant.id.to_string()).collect();
     let running = match earlier {
         Some(earlier) if earlier.end_time.is_none() => earlier,
-        Some(earlier) if !has_tenants => return Ok(Some(earlier)),
+        Some(earlier) if !has_tenants && earlier.archive_listed => return Ok(Some(earlier)),
         earlier if has_others && tenants.is_empty() => return Ok(earlier),
         _ => {
             let request = v1::RecoverGroupRequest {
@@ -164,6 +169,7 @@ async fn recover_group(
         }
     };
     admin.say(&match running.per_tenant_reason.as_str() {
+        _ if running.tenants.is_empty() => format!("looking for newer tenants in the WAL archive of {name}"),
         "" => format!("recovering the tenants of {name}"),
         why => format!("recovering the tenants of {name} one at a time: {why}"),
     });

@@ -74,6 +74,7 @@ impl Report {
             tenants.extend(group.tenants.iter().map(|tenant| facts.row(group, tenant)));
         }
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
+        tenants.iter_mut().for_each(|row| row.note_other_database(recoveries));
         let all = Evacuation {
             archive_listed: !facts.is_dry_run && recoveries.iter().all(|one| one.archive_listed),
             unknown_databases: recoveries.iter().flat_map(|one| one.unknown_databases.clone()).collect(),

@@ -15,7 +15,7 @@ use crate::wait::WaitArgs;
 /// Register a database as a tenant again, after the registry lost its record
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  reeve tenant reclaim t_0123456789ab cho-ray --channel ehr --domain cho-ray.example\n\nA restored registry lacks the tenants that are newer than its backup. `reeve status` and the report of a recovery name their databases. The tenant keeps its id and data, and gets new passwords. A reclaim that fails or is cancelled leaves the database in place."
+    after_help = "Examples:\n  reeve tenant reclaim t_0123456789ab cho-ray --channel ehr --domain cho-ray.example\n\nA restored registry lacks the tenants that are newer than its backup. `reeve status` and the report of a recovery name their databases. The tenant keeps its id and data, and gets new passwords, so its old logins stop working. A reclaim that fails or is cancelled leaves the database in place."
 )]
 pub struct Reclaim {
     /// The database's name, which is the tenant's id

@@ -72,6 +72,13 @@ async fn a_database_on_a_surviving_server_is_named_and_survives_a_failed_reclaim
     let command = format!("tenant reclaim {late}");
     app.eventually("alert ls", |alerts| alerts.to_string().contains(&command)).await?;
 
+    // The tenant may be in use, so its logins keep working.
+    let is_open = format!(
+        "SELECT count(*) > 0 FROM pg_hba_file_rules, pg_roles WHERE '{late}' = ANY (database) AND type = 'hostssl' \
+         AND options IS NULL AND rolname = '{late}_a' AND rolcanlogin"
+    );
+    ensure!(app.as_superuser("postgres", &is_open).await? == "t");
+
     // A role with this attribute fails the checks that precede the activation.
     let reclaim = format!("{command} late --channel app --domain late.example");
     app.as_superuser("postgres", &format!("ALTER ROLE {late}_ddl CREATEDB")).await?;

@@ -13,6 +13,7 @@
 
 pub mod differences;
 pub(crate) mod interrupted;
+pub(crate) mod onboarding;
 pub mod reclaim;
 pub mod window;
 
@@ -108,7 +109,7 @@ pub enum Purpose {
     /// It becomes the database of a new tenant that replaces the given deleted tenant.
     Undelete(TenantId),
     /// It recovers a tenant from the lost group `from`. If the operation fails, the tenant is placed on `from` again,
-    /// and its status is reset to `status`.
+    /// and its status is reset to `status`. A tenant that was `Provisioning` becomes active if the operation succeeds.
     Recover { from: Name, status: tenant::Status },
     /// It becomes the database of a tenant that the registry did not know. See [`reclaim`].
     Reclaim,
@@ -325,7 +326,9 @@ pub(crate) fn recover(
     }
     group::check_fits(state, &tenant, &order.to).map_err(|why| Refusal::field("to_group", why))?;
     let (from, status) = origin(state, &tenant);
-    if !matches!(status, tenant::Status::Active | tenant::Status::Suspended) {
+    if !matches!(status, tenant::Status::Active | tenant::Status::Suspended)
+        && !onboarding::is_unresolved(state, &tenant)
+    {
         return Err(tenant.wrong_state("only an active or a suspended tenant can be recovered"));
     }
     let archive =
@@ -428,6 +431,11 @@ impl Restore {
             masking: None,
             follow: None,
         }
+    }
+
+    /// Whether the operation takes over a database that the registry did not know. The tenant itself may be known.
+    pub fn is_reclaim(&self) -> bool {
+        self.purpose == Purpose::Reclaim || self.source == Source::InPlace
     }
 
     pub(super) fn accepting(self, accept_differences: Accept) -> Restore {
@@ -586,7 +594,18 @@ impl Restore {
                         catalog.replaced = Some(at);
                     }
                 });
-                state.set_status(tenant, at, *status)
+                let is_unknown_database = match &self.source {
+                    Source::InPlace => true,
+                    Source::Archive { archive, .. } => {
+                        unknown_databases::places(state, tenant).contains(&archive.group)
+                    }
+                    _ => false,
+                };
+                if is_unknown_database {
+                    unknown_databases::remove(state, tenant);
+                }
+                let is_new = *status == tenant::Status::Provisioning;
+                state.set_status(tenant, at, if is_new { tenant::Status::Active } else { *status })
             }
             Purpose::Reclaim => {
                 unknown_databases::remove(state, tenant);
@@ -641,7 +660,7 @@ impl Workflow for Restore {
                 return Err(task::missing_result());
             };
             state.set_schema(&operation.tenant, at, loaded.schema_version, &loaded.schema_checksum)?;
-            if self.purpose == Purpose::Reclaim {
+            if self.is_reclaim() {
                 let later = loaded.later_versions.iter().filter(|later| **later > loaded.schema_version);
                 state.migrations.set_later(&operation.tenant, later.copied().collect());
             }
@@ -671,8 +690,16 @@ impl Workflow for Restore {
         }
     }
 
-    /// Adds the step `list_archive` to a tenant's recovery, while the group's recovery lacks a listing.
+    /// Adds the step `list_archive` to a tenant's recovery, while the group's recovery lacks a listing. Fails the
+    /// recovery of a tenant whose creation had not finished.
     fn next(&self, state: &State, operation: &Operation) -> Next {
+        if matches!(self.purpose, Purpose::Recover { status: tenant::Status::Provisioning, .. })
+            && operation.is_running(Goal::Probe)
+            && let Ok(tenant) = state.tenant(&operation.tenant)
+            && let Some(error) = onboarding::obstacle(state, tenant)
+        {
+            return Next::Fail { code: "RECOVERY_FAILED", error };
+        }
         let (Purpose::Recover { from, .. }, Source::Archive { archive, .. }) = (&self.purpose, &self.source)
         else {
             return Next::Advance;
@@ -696,7 +723,7 @@ impl Workflow for Restore {
 
     /// The undo of `adopt_database` drops the database, which may be a reclaimed tenant's only copy.
     fn skips_undo(&self, goal: Goal) -> bool {
-        self.purpose == Purpose::Reclaim && goal == Goal::AdoptDatabase
+        self.is_reclaim() && goal == Goal::AdoptDatabase
     }
 
     fn ended(&self, state: &mut State, at: Stamp, operation: &Operation) {

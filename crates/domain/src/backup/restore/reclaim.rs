@@ -6,13 +6,17 @@
 //! ```
 //! Undoing a reclaim never drops the database that was found. It does not record the tenant as deleted either, because
 //! agents would then remove the database.
+//!
+//! The registry may know the tenant, but on a lost group that the tenant left after the registry's backup. A reclaim
+//! then recovers that tenant from the database that was found, and keeps the tenant's record.
 
 use serde::{Deserialize, Serialize};
 
 use super::differences::Accept;
-use super::{Purpose, Restore, Source, interrupted};
+use super::{Purpose, Recover, Restore, Source, interrupted};
+use crate::backup::deleted::marker;
 use crate::backup::{self, wal_archive};
-use crate::ids::{PlacementNumber, Stamp, TenantId};
+use crate::ids::{OperationId, PlacementNumber, Stamp, TenantId};
 use crate::machine::operation::{self, Goal, Kind};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
@@ -20,7 +24,7 @@ use crate::relocation::evacuation::{self, Plan, Recovery};
 use crate::relocation::{unknown_databases, whole_server};
 use crate::schema;
 use crate::tenant::erasure::erase;
-use crate::tenant::{self, Create, Status};
+use crate::tenant::{self, Create, Status, Tenant};
 use crate::values::Name;
 
 /// Creates a tenant for the existing database that is named `create.id`.
@@ -38,6 +42,14 @@ pub struct Reclaim {
 /// used.
 pub fn locate(state: &State, id: &TenantId, named: Option<&Name>) -> Result<(Name, Name), Refusal> {
     check_not_deleted(state, id)?;
+    let places: Vec<&str> = unknown_databases::places(state, id).into_iter().map(Name::as_str).collect();
+    if named.is_none() && places.len() > 1 {
+        let why = format!(
+            "several groups have a database {id}: {}; choose the group that the tenant used last with --group",
+            places.join(", ")
+        );
+        return Err(Refusal::field("group", why));
+    }
     let lost = unknown_databases::archived_by(state, id);
     // Do not fail if the tenant already exists: this may be a retry, which must get the stored response of the first
     // request. If it is a new request, `start` refuses it.
@@ -57,6 +69,14 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
     let recovery = state.group(&group)?.fenced.then(|| recovery_of(state, &group)).transpose()?;
     let target = recovery.as_ref().map_or(&group, |recovery| &recovery.to).clone();
     check_target(state, &create, &target)?;
+    if let Some(tenant) = moved_tenant(state, &id, &group, &target) {
+        check_same_settings(tenant, &create)?;
+        let from = tenant.placement.group.clone();
+        let source = find_source(state, tenant, &group, recovery.as_ref(), &operation)?;
+        let order =
+            Recover { tenant: id, operation, from, to: target, from_backup: false, accept_differences };
+        return super::recover(state, at, actor, order, Some(source));
+    }
     replace_unfinished(state, at, &id)?;
     tenant::reserve_on(state, at, create, target)?;
     backup::edit(state, &id, |catalog| catalog.deleted = None);
@@ -67,25 +87,58 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Reclaim) -
         Ok(())
     })?;
     crate::stream::cdc::follow_channel(state, &id);
-    let source = match recovery {
-        Some(recovery) => {
-            let archive = match (recovery.micros, wal_archive::of(state, &group).last()) {
-                (Some(micros), _) => whole_server::archive_at(state, &group, micros)?,
-                (None, Some(newest)) => newest.at.clone(),
-                (None, None) => {
-                    let why = format!(
-                        "the registry knows no WAL archive of group {group}. If the store has one, restore it with \
-                         `reeve backup restore-server`, and import the database with `reeve tenant import`"
-                    );
-                    return Err(Refusal::field("group", why));
-                }
-            };
-            Source::archive(state, state.tenant(&id)?, archive, recovery.micros, &operation)?
-        }
-        None => Source::InPlace,
-    };
+    let source = find_source(state, state.tenant(&id)?, &group, recovery.as_ref(), &operation)?;
     let restore = Restore::new(source, Purpose::Reclaim).accepting(accept_differences);
     restore.start(state, at, actor, operation, id, scheduling)
+}
+
+/// Where the database comes from. `recovery` is set if `group` is lost.
+fn find_source(
+    state: &State,
+    tenant: &Tenant,
+    group: &Name,
+    recovery: Option<&Recovery>,
+    operation: &OperationId,
+) -> Result<Source, Refusal> {
+    let Some(recovery) = recovery else {
+        return Ok(Source::InPlace);
+    };
+    let archive = match (recovery.micros, wal_archive::of(state, group).last()) {
+        (Some(micros), _) => whole_server::archive_at(state, group, micros)?,
+        (None, Some(newest)) => newest.at.clone(),
+        (None, None) => {
+            let why = format!(
+                "the registry knows no WAL archive of group {group}. If the store has one, restore it with \
+                 `reeve backup restore-server`, and import the database with `reeve tenant import`"
+            );
+            return Err(Refusal::field("group", why));
+        }
+    };
+    Source::archive(state, tenant, archive, recovery.micros, operation)
+}
+
+/// The tenant with this id, if its database was found on `group` while the tenant waits on another, lost group.
+///
+/// The recovery of that lost group must have the same `target`. A reclaim needs fewer rights than a recovery, so a
+/// reclaim must not take the tenant anywhere else.
+fn moved_tenant<'a>(state: &'a State, id: &TenantId, group: &Name, target: &Name) -> Option<&'a Tenant> {
+    let tenant = state.tenant(id).ok().filter(|tenant| tenant.has_database())?;
+    let lost = &tenant.placement.group;
+    let has_moved = lost != group
+        && unknown_databases::places(state, id).contains(group)
+        && recovery_of(state, lost).is_ok_and(|recovery| recovery.to == *target);
+    has_moved.then_some(tenant)
+}
+
+fn check_same_settings(tenant: &Tenant, create: &Create) -> Result<(), Refusal> {
+    let (id, slug, channel) = (&tenant.id, &tenant.slug, &tenant.schema.channel);
+    let has_options = !create.claims.is_empty() || !create.allowlist.is_empty() || create.locale.is_some();
+    if create.slug == *slug && create.channel == *channel && !has_options {
+        return Ok(());
+    }
+    Err(tenant.wrong_state(&format!(
+        "it keeps its slug and settings; run `reeve tenant reclaim {id} {slug} --channel {channel}`"
+    )))
 }
 
 /// Ends a reclaim that was undone. A tenant that the registry knew before the reclaim keeps its record, and returns to
@@ -114,12 +167,17 @@ fn forget(state: &mut State, at: Stamp, id: &TenantId) {
 }
 
 fn check_not_deleted(state: &State, id: &TenantId) -> Result<(), Refusal> {
-    let (status, next) = if erase::is_erased(state, id) {
+    // A restored registry has no record of a later erasure, but a recovery may have found the erasure's marker.
+    let is_marked = || state.operations.values().any(|o| o.tenant == *id && o.reason == marker::ERASED);
+    let is_deleted = state.tombstones.contains_key(id);
+    let (status, next) = if erase::is_erased(state, id) || (is_deleted && is_marked()) {
         ("erased", "an erased tenant cannot be reclaimed".to_owned())
-    } else if state.tombstones.contains_key(id) {
+    } else if !is_deleted {
+        return Ok(());
+    } else if backup::find(state, id, None).is_ok() {
         ("deleted", format!("to bring it back, run `reeve tenant undelete {id}`"))
     } else {
-        return Ok(());
+        ("deleted", "a deleted tenant cannot be reclaimed, and the registry lists no backup of it".to_owned())
     };
     Err(Refusal::WrongState { tenant: id.to_string(), state: status.to_owned(), next })
 }

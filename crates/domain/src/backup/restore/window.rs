@@ -281,6 +281,11 @@ pub(crate) fn has_left(state: &State, tenant: &TenantId, group: &Name) -> bool {
     departures(state, tenant).iter().any(|left| left.group == *group)
 }
 
+/// Whether a tenant left a group at this time or later.
+pub(crate) fn has_left_since(state: &State, tenant: &TenantId, group: &Name, time: Stamp) -> bool {
+    departures(state, tenant).iter().any(|left| left.group == *group && left.at >= time)
+}
+
 /// Records that a tenant has left this group.
 pub(crate) fn depart(state: &mut State, at: Stamp, tenant: &TenantId, group: &Name) {
     crate::backup::edit(state, tenant, |catalog| {

@@ -14,6 +14,7 @@ use crate::machine::state::{Change, State};
 use crate::relocation;
 use crate::schema::migration;
 use crate::tenant::erasure;
+use crate::values::Slug;
 
 /// The inputs of an operation, and the results of its steps so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,7 @@ pub enum Task {
     PlanMove(relocation::online::plan::PlanMove),
     Maintain(crate::tenant::maintenance::task::Maintain),
     TimeDrill(backup::wal_archive::drill::TimeDrill),
+    ListArchive(relocation::list_archive::ListArchive),
 }
 
 /// The result of a step.
@@ -89,6 +91,7 @@ macro_rules! with_workflow {
             Task::PlanMove($workflow) => $call,
             Task::Maintain($workflow) => $call,
             Task::TimeDrill($workflow) => $call,
+            Task::ListArchive($workflow) => $call,
         }
     };
 }
@@ -190,8 +193,12 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, new: NewTask) -> 
     if state.operations.contains_key(&new.id) {
         return Err(Refusal::AlreadyExists(format!("operation {}", new.id)));
     }
-    let erased = erasure::erase::operation_slug(state, &new.tenant).filter(|_| new.kind == Kind::Erase);
-    let slug = erased.map_or_else(|| backup::deleted::slug_of(state, &new.tenant).cloned(), Ok)?;
+    let own_slug = match &new.task {
+        Task::Erase(_) => erasure::erase::operation_slug(state, &new.tenant),
+        Task::ListArchive(_) => Slug::parse(relocation::list_archive::SLUG).ok(),
+        _ => None,
+    };
+    let slug = own_slug.map_or_else(|| backup::deleted::slug_of(state, &new.tenant).cloned(), Ok)?;
     let mut steps: Vec<Step> = Vec::new();
     let mut epoch = None;
     for (goal, executor) in new.steps {

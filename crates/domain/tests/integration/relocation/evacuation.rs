@@ -72,7 +72,9 @@ pub fn advance(world: &mut TestCluster) -> Vec<OperationId> {
     }
     let entries = world.state.evacuations.values().flat_map(|e| &e.tenants);
     let running = entries.filter(|entry| entry.progress == Progress::Running);
-    running.filter_map(|entry| entry.operation.clone()).collect()
+    let listings = world.state.evacuations.values().filter(|e| e.ended.is_none());
+    let listings = listings.filter_map(|e| e.listing_operation.clone());
+    running.filter_map(|entry| entry.operation.clone()).chain(listings).collect()
 }
 
 /// Lets every step succeed. Returns a line for each tenant, with its slug, its method and its outcome.

@@ -4,17 +4,19 @@ use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::marker::{self, DELETED, ERASED};
 use reeve_domain::backup::restore::differences::Accept;
 use reeve_domain::backup::restore::reclaim::{self, Reclaim};
+use reeve_domain::backup::wal_archive::is_read_by;
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::cluster::version::RELEASE_0_4;
 use reeve_domain::machine::operation::{Direction, Goal, Outcome, Report, Status, StepResult};
 use reeve_domain::monitoring::alert::Kind;
 use reeve_domain::monitoring::alert_rules::groups_in_use;
-use reeve_domain::relocation::evacuation::{Method, NOT_IN_ARCHIVE};
+use reeve_domain::relocation::evacuation::{Cancel, Method, NOT_IN_ARCHIVE, Plan, Recovery, Start};
 use reeve_domain::relocation::unknown_databases::{self, Listed};
-use reeve_domain::{OperationId, Refusal, Revision, Stamp};
+use reeve_domain::{Command, OperationId, Refusal, Revision, Stamp};
 
 use super::evacuation::{advance, current, finish, lost, recovery, start};
 use crate::backup::fixture::{LOADED_VERSION, assert_refused, tenant};
+use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
 
 /// The tenant that the registry does not know.
@@ -28,25 +30,56 @@ fn restored() -> TestCluster {
     world
 }
 
+/// Adds the group vn-3, which is lost, has a WAL archive, and has no tenant in the registry.
+fn lose_empty_group(world: &mut TestCluster) {
+    world.enrol("vn-3", "vn");
+    world.up("vn-3", true);
+    let archived = report(world, "vn-3", &[(0, world.now)]);
+    send(world, archived);
+    world.say(Command::FenceGroup { group: name("vn-3") }).outcome.unwrap();
+}
+
+/// Starts the recovery of vn-3, and returns the operations that then run.
+fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec<OperationId> {
+    let order = Start {
+        group: name("vn-3"),
+        plan: Plan::Recover(Recovery { to: name(to), method, micros: None }),
+        accept_differences: Accept::Nothing,
+        tenants: Vec::new(),
+        options: None,
+        measured_bytes: Default::default(),
+    };
+    world.backup(Backup::Evacuate(order)).unwrap();
+    advance(world)
+}
+
 /// Starts a recovery, and lets the first tenant's operation report these tenants' databases and leftovers.
 fn list(world: &mut TestCluster, method: Method, databases: &[u64], leftovers: &[u64]) -> OperationId {
     start(world, recovery(method, None), &[]).unwrap();
     let first = advance(world).remove(0);
     world.run_until(&first, if method == Method::Server { Goal::RestoreServer } else { Goal::ListArchive });
+    report_listing(world, &first, databases, leftovers);
+    first
+}
+
+fn report_listing(world: &mut TestCluster, operation: &OperationId, databases: &[u64], leftovers: &[u64]) {
     let listed = Listed {
         data_time: Stamp(world.now),
         databases: databases.iter().copied().map(tenant).collect(),
         leftovers: leftovers.iter().copied().map(tenant).collect(),
     };
     let result = Some(StepResult::ArchiveListed(listed));
-    let report = Report { result, ..world.step_report(&first, Outcome::Done).unwrap() };
+    let report = Report { result, ..world.step_report(operation, Outcome::Done).unwrap() };
     world.say_report(report).outcome.unwrap();
-    first
 }
 
 fn start_reclaim(world: &mut TestCluster, number: u64) -> Result<OperationId, Refusal> {
+    start_reclaim_as(world, number, "late")
+}
+
+fn start_reclaim_as(world: &mut TestCluster, number: u64, slug: &str) -> Result<OperationId, Refusal> {
     let (group, _) = reclaim::locate(&world.state, &tenant(number), None)?;
-    let mut create = world.order(number, "late", "vn", None);
+    let mut create = world.order(number, slug, "vn", None);
     create.operation = world.next_operation();
     // The simulated agents list no folders, so the channel must count as pushed or listed.
     let primary = &mut world.state.groups.get_mut(&name("vn-2")).unwrap().members[0];
@@ -157,7 +190,8 @@ fn a_tenant_stays_deleted_only_if_a_marker_or_the_archive_shows_its_deletion() {
         world.fail_at(&second, Goal::AdoptDatabase, code);
         assert_eq!(finish(&mut world)[1], expected);
         if expected.contains("Deleted") {
-            assert_refused(start_reclaim(&mut world, 1), "reeve tenant undelete");
+            let advice = if code == ERASED { "an erased tenant" } else { "reeve tenant undelete" };
+            assert_refused(start_reclaim(&mut world, 1), advice);
             assert!(world.alerting(Kind::RestoreFailed).is_empty());
         }
     }
@@ -181,4 +215,96 @@ fn a_recovery_continues_if_the_archive_cannot_be_listed() {
     world.say_report(report).outcome.unwrap();
     assert_eq!(finish(&mut world), ["cho-ray Archive Done"]);
     assert!(!unknown_databases::is_listed(current(&world)));
+}
+
+#[test]
+fn the_archive_of_a_group_without_known_tenants_is_listed() {
+    let mut world = restored();
+    lose_empty_group(&mut world);
+    assert!(recover_empty_group(&mut world, "vn-2", Method::Backup).is_empty());
+    // The unknown tenants may not allow another region.
+    assert!(recover_empty_group(&mut world, "eu-1", Method::Server).is_empty());
+
+    let [cancelled] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();
+    world.backup(Backup::CancelEvacuation(Cancel { group: name("vn-3") })).unwrap();
+    assert!(advance(&mut world).is_empty());
+    assert_eq!(world.op(&cancelled).status, Status::Undone);
+
+    let [failed] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();
+    world.fail_at(&failed, Goal::ListArchive, "NO_SPACE");
+    assert!(advance(&mut world).is_empty());
+    assert!(!unknown_databases::is_listed(&world.state.evacuations[&name("vn-3")]));
+
+    let [listing] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();
+    assert!(is_read_by(&world.state, &world.state.wal_archives[&name("vn-3")][0].at, &name("vn-2")));
+    report_listing(&mut world, &listing, &[LATE], &[]);
+    assert!(advance(&mut world).is_empty());
+    assert_eq!(world.alerting(Kind::UnknownDatabase), ["vn-3"]);
+    let operation = start_reclaim(&mut world, LATE).unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
+    assert!(world.alerting(Kind::UnknownDatabase).is_empty());
+}
+
+#[test]
+fn a_tenant_that_moved_is_reclaimed_from_its_newer_database_and_keeps_its_record() {
+    let mut world = restored();
+    lose_empty_group(&mut world);
+    let before = world.state.tenants[&tenant(2)].clone();
+    // bach-mai (2) has moved to vn-3, and has no backup. LATE is in the archives of both groups.
+    let first = list(&mut world, Method::Server, &[1, LATE], &[2]);
+    world.fail_at(&first, Goal::AdoptDatabase, NOT_IN_ARCHIVE);
+    finish(&mut world);
+    let [listing] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();
+    report_listing(&mut world, &listing, &[1, 2, LATE], &[]);
+    assert!(advance(&mut world).is_empty());
+
+    assert_refused(start_reclaim(&mut world, LATE), "vn-2, vn-3");
+    assert_refused(
+        start_reclaim_as(&mut world, 1, "cho-ray"),
+        "only a database that the registry does not know",
+    );
+    assert_refused(start_reclaim(&mut world, 2), "keeps its slug");
+    let operation = start_reclaim_as(&mut world, 2, "bach-mai").unwrap();
+    assert_eq!(world.finish(&operation), Status::Done);
+    let after = &world.state.tenants[&tenant(2)];
+    assert!(after.has_database() && after.placement.group == name("vn-2"));
+    assert_eq!((&after.claims, &after.credential), (&before.claims, &before.credential));
+    assert_eq!(unknown_databases::archived_by(&world.state, &tenant(2)), None);
+    assert_eq!(unknown_databases::archived_by(&world.state, &tenant(1)), Some(&name("vn-3")));
+}
+
+#[test]
+fn a_tenant_that_was_being_created_is_recovered_if_its_database_is_complete() {
+    let cases = [
+        (LOADED_VERSION, None, "late Server Done"),
+        (LOADED_VERSION + 1, None, "late Server Failed RECOVERY_FAILED"),
+        (LOADED_VERSION, Some(ERASED), "late Server Deleted { is_erased: true }"),
+    ];
+    for (target, marker_code, expected) in cases {
+        let mut world = archiving();
+        // Place the tenant on vn-1.
+        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: true }).outcome.unwrap();
+        world.create(LATE, "late", "vn", None).outcome.unwrap();
+        world.say(Command::CordonGroup { group: name("vn-2"), cordoned: false }).outcome.unwrap();
+        let mut pinned = world.state.tenant(&tenant(LATE)).unwrap().clone();
+        pinned.schema.target = target;
+        world.state.tenants.insert(tenant(LATE), pinned.into());
+        let archived = report(&world, "vn-1", &[(0, world.now)]);
+        send(&mut world, archived);
+        world.say(Command::FenceGroup { group: name("vn-1") }).outcome.unwrap();
+        let from = world.state.revision.next();
+        world.state.leaps.push(RevisionBump { from, to: from });
+        world.state.cluster.version = RELEASE_0_4;
+
+        let first = list(&mut world, Method::Server, &[1, 2, LATE], &[]);
+        world.finish(&first);
+        let [_, late] = advance(&mut world).try_into().unwrap();
+        if let Some(code) = marker_code {
+            world.fail_at(&late, Goal::AdoptDatabase, code);
+        }
+        assert_eq!(finish(&mut world)[2], expected);
+        let is_active = world.state.tenant(&tenant(LATE)).is_ok_and(|late| late.has_database());
+        assert_eq!(is_active, expected.ends_with("Done"));
+        assert!(world.alerting(Kind::UnknownDatabase).is_empty());
+    }
 }

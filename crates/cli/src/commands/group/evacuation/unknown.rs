@@ -29,7 +29,9 @@ impl UnknownDatabases {
             kept_on: database.group.clone(),
             next: match database.slug.as_str() {
                 "" => format!("reeve tenant reclaim {} SLUG", database.name),
-                slug => format!("compare it with tenant {slug}, which may have older data on another group"),
+                slug => {
+                    format!("it may be newer than tenant {slug}; read it with `reeve backup restore-server`")
+                }
             },
         };
         UnknownDatabases {
@@ -60,12 +62,12 @@ pub(crate) fn warning(recovery: &Evacuation) -> Option<String> {
         return recovery.registry_restored.then(|| {
             format!(
                 "not checked: whether the WAL archive of {group} holds tenants that are newer than the registry's \
-                 backup. `reeve backup restore-server STORE {group}` restores the server with all its databases, \
-                 and `reeve tenant reclaim DATABASE SLUG --group {group}` makes one of them a tenant again"
+                 backup. To check, run `reeve group recover {group}` without --from-backups, to a group in the same \
+                 region. If that check fails, `reeve op ls --tenant wal-archive` shows the operation"
             )
         });
     }
-    let count = match recovery.unknown_databases.len() {
+    let count = match recovery.unknown_databases.iter().filter(|database| database.slug.is_empty()).count() {
         0 => return None,
         1 => "1 database".to_owned(),
         count => format!("{count} databases"),

@@ -1,0 +1,40 @@
+//! Handles a tenant that was still being created in the backup that the registry was restored from.
+//!
+//! The creation may have finished after that backup, and the tenant may have been in use since. So the recovery of the
+//! tenant's group looks for the tenant's database, and activates the tenant if that database is complete.
+
+use crate::machine::operation::{self, Kind, Operation};
+use crate::machine::state::State;
+use crate::relocation::unknown_databases;
+use crate::schema::migration::versions;
+use crate::tenant::{Status, Tenant};
+
+/// Whether the tenant's creation began before the registry's last restore, and has no known result. A clone or an
+/// import does not count, because its database may hold data that was never verified or masked.
+pub(crate) fn is_unresolved(state: &State, tenant: &Tenant) -> bool {
+    let Some(restore) = state.leaps.last().filter(|_| unknown_databases::are_sought(state)) else {
+        return false;
+    };
+    let is_its_creation = |o: &Operation| {
+        use operation::Status::{Queued, Running, Stuck};
+        o.tenant == tenant.id
+            && o.kind == Kind::Onboard
+            && o.task.is_none()
+            && o.entered < Some(restore.from)
+            // The tenant's first recovery abandons the creation, which is then `Stuck`.
+            && matches!(o.status, Queued | Running | Stuck)
+    };
+    let (_, status) = super::origin(state, tenant);
+    status == Status::Provisioning && state.operations.values().any(|o| is_its_creation(o))
+}
+
+/// Why the recovered database of such a tenant may be incomplete. `None` if it has a new tenant's migrations.
+pub(super) fn obstacle(state: &State, tenant: &Tenant) -> Option<String> {
+    (tenant.schema.applied < versions::for_onboarding(state, tenant).max(1)).then(|| {
+        format!(
+            "the tenant was being created, and its database lacks some migrations; to use the database anyway, run \
+             `reeve tenant reclaim {} {}`",
+            tenant.id, tenant.slug
+        )
+    })
+}

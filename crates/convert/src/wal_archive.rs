@@ -48,7 +48,7 @@ pub fn contents(from: &Contents) -> v1::WalArchiveContents {
     }
 }
 
-fn range(from: &Range) -> v1::TimeRange {
+pub(crate) fn range(from: &Range) -> v1::TimeRange {
     v1::TimeRange {
         start_time: Some(time::timestamp(from.from)),
         end_time: Some(time::timestamp(from.until)),
@@ -101,13 +101,16 @@ pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRe
     Ok(all)
 }
 
+/// Reads a range. `None` unless the range has a start, and an equal or later end.
+pub(crate) fn range_from_wire(wire: &v1::TimeRange) -> Option<Range> {
+    let stamp = |at: Option<prost_types::Timestamp>| Some(Stamp(time::micros(&at?)?.unsigned_abs() / 1_000));
+    let (from, until) = (stamp(wire.start_time)?, stamp(wire.end_time)?);
+    (from <= until).then_some(Range { from, until })
+}
+
 fn contents_from_wire(wire: &v1::WalArchiveContents) -> Result<Contents, BadField> {
     line("report.contents.missing_segment", &wire.missing_segment, SEGMENT_NAME_BYTES)?;
-    let stamp = |at: Option<prost_types::Timestamp>| Some(Stamp(time::micros(&at?)?.unsigned_abs() / 1_000));
-    let ranges = wire.ranges.iter().map(|range| {
-        let (from, until) = (stamp(range.start_time)?, stamp(range.end_time)?);
-        (from <= until).then_some(Range { from, until })
-    });
+    let ranges = wire.ranges.iter().map(range_from_wire);
     let ranges = ranges.collect::<Option<Vec<_>>>().filter(|all| all.len() <= RANGES_MAX);
     let why = format!("must have at most {RANGES_MAX} ranges, each with a start and an equal or later end");
     Ok(Contents {

@@ -2,7 +2,7 @@
 //! example because the machine was reverted to a snapshot. A `Finding` is the proof: the primary's position, and a
 //! later position that the primary had already reached.
 
-use reeve_domain::backup::wal_archive::Generation;
+use reeve_domain::backup::wal_archive::{Generation, LaterArchive};
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::Lsn;
 use reeve_domain::group::reverted::{self, Choice, Finding, Report, Source, WalPosition};
@@ -10,19 +10,30 @@ use reeve_domain::{Epoch, State};
 use reeve_proto::v1;
 use reeve_proto::v1::sync_wal_position_response::{Choice as WireChoice, FromHere};
 
-use crate::wal_archive::archive_ref;
+use crate::wal_archive::{archive_ref, range, range_from_wire};
+
+/// The most later archives that the registry reads from one report.
+const LATER_ARCHIVES_MAX: usize = 64;
 
 /// Converts a report. If the report has a finding, the request contains the finding's position instead of the report's
 /// position.
 pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
-    let later = report.finding.and_then(|finding| finding.later_archive);
+    let finding = report.finding.as_ref();
+    let later = finding.into_iter().flat_map(|finding| &finding.later_archives);
     v1::SyncWalPositionRequest {
-        position: Some(position(report.finding.map_or(report.position, |finding| finding.position))),
-        behind: report.finding.map(|finding| position(finding.seen)),
-        behind_archive: report.finding.is_some_and(|finding| finding.source == Source::Archive),
+        position: Some(position(finding.map_or(report.position, |finding| finding.position))),
+        behind: finding.map(|finding| position(finding.seen)),
+        behind_archive: finding.is_some_and(|finding| finding.source == Source::Archive),
         persist: report.persist,
-        later_archive_epoch: later.map_or(0, |later| later.epoch.0),
-        later_archive_wal_key: later.map_or(0, |later| later.wal_key),
+        later_archives: later.map(later_archive).collect(),
+    }
+}
+
+fn later_archive(from: &LaterArchive) -> v1::LaterWalArchive {
+    v1::LaterWalArchive {
+        epoch: from.generation.epoch.0,
+        wal_key: from.generation.wal_key,
+        range: from.range.as_ref().map(range),
     }
 }
 
@@ -31,10 +42,21 @@ pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
     let position = wire.position.map(position_from_wire).unwrap_or_default();
     let source = if wire.behind_archive { Source::Archive } else { Source::Registry };
     let seen = wire.behind.map(position_from_wire).filter(|seen| position.is_behind(seen));
-    let (epoch, wal_key) = (wire.later_archive_epoch, wire.later_archive_wal_key);
-    let later_archive = (epoch > 0 || wal_key > 0).then_some(Generation { epoch: Epoch(epoch), wal_key });
-    let finding = seen.map(|seen| Finding { position, seen, source, later_archive });
+    let later_archives = later_archives_from_wire(&wire.later_archives);
+    let finding = seen.map(|seen| Finding { position, seen, source, later_archives });
     Report { position, finding, persist: wire.persist }
+}
+
+fn later_archives_from_wire(wire: &[v1::LaterWalArchive]) -> Vec<LaterArchive> {
+    let read = |one: &v1::LaterWalArchive| LaterArchive {
+        generation: Generation { epoch: Epoch(one.epoch), wal_key: one.wal_key },
+        range: one.range.as_ref().and_then(range_from_wire),
+    };
+    let mut all: Vec<LaterArchive> = wire.iter().map(read).collect();
+    all.sort_by_key(|one| one.generation);
+    all.dedup_by_key(|one| one.generation);
+    all.drain(..all.len().saturating_sub(LATER_ARCHIVES_MAX));
+    all
 }
 
 /// The response to a report from the group's primary.
@@ -61,6 +83,9 @@ pub fn position_from_wire(wire: v1::WalPosition) -> WalPosition {
 
 #[cfg(test)]
 mod tests {
+    use reeve_domain::Stamp;
+    use reeve_domain::backup::wal_archive::Range;
+
     use super::*;
 
     #[test]
@@ -69,10 +94,14 @@ mod tests {
         for (seen, source, is_kept) in
             [(9, Source::Archive, true), (9, Source::Registry, true), (5, Source::Registry, false)]
         {
-            let later_archive =
-                (source == Source::Archive).then_some(Generation { epoch: Epoch(3), wal_key: 1 });
-            let finding = Some(Finding { position: at(5), seen: at(seen), source, later_archive });
-            let report = Report { position: at(5), finding, persist: true };
+            let later = |epoch, range| LaterArchive {
+                generation: Generation { epoch: Epoch(epoch), wal_key: 1 },
+                range,
+            };
+            let later_archives =
+                vec![later(3, Some(Range { from: Stamp(1_000), until: Stamp(9_000) })), later(4, None)];
+            let finding = Some(Finding { position: at(5), seen: at(seen), source, later_archives });
+            let report = Report { position: at(5), finding: finding.clone(), persist: true };
             let expected = Report { finding: finding.filter(|_| is_kept), ..report };
             assert_eq!(report_from_wire(&request(&report)), expected);
         }

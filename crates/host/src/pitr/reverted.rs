@@ -7,13 +7,15 @@ use std::{fs, io};
 
 use reeve_database::Error;
 use reeve_database::progress::Progress;
-use reeve_domain::backup::wal_archive::{Generation, later_generation};
+use reeve_domain::Stamp;
+use reeve_domain::backup::wal_archive::{Generation, LaterArchive, Range, later_generation};
 use reeve_domain::group::replication::Lsn;
 use reeve_domain::group::reverted::WalPosition;
 use reeve_proto::v1::{PointInTime, WalArchiveRef};
 use reeve_storage::backup::clock;
 use reeve_storage::backup::pgbackrest::{CONFIG_FILE, segments};
 use reeve_storage::backup::wal::{SEGMENT_BYTES, Segment};
+use serde::Deserialize;
 use tracing::{info, warn};
 
 use super::pgbackrest::PgBackRest;
@@ -50,11 +52,11 @@ fn hold_file(host: &Host) -> PathBuf {
 }
 
 /// The end of the newest segment in the archive that this server writes, or in any later archive of this server in the
-/// same store. Also returns the newest of those later archives. `None` if there is no segment.
+/// same store. Also returns those later archives, oldest first. `None` if there is no segment.
 pub(crate) async fn archived_end(
     host: &Host,
     system_identifier: u64,
-) -> Result<Option<(WalPosition, Option<Generation>)>, Error> {
+) -> Result<Option<(WalPosition, Vec<LaterArchive>)>, Error> {
     if !wal::is_on_for(host, system_identifier) {
         return Ok(None);
     }
@@ -66,19 +68,17 @@ pub(crate) async fn archived_end(
         // The server's own archive may have expired since the snapshot.
         Err(_) => None,
     };
-    let newest = later.values().copied().chain(own).max();
+    let newest = later.values().map(|(segment, _)| *segment).chain(own).max();
+    let later = later.into_iter().map(|(generation, (_, range))| LaterArchive { generation, range });
     Ok(newest.map(|segment| {
         let lsn = Lsn((segment.number + 1) * SEGMENT_BYTES);
-        (
-            WalPosition { system_identifier, timeline: segment.timeline, lsn },
-            later.keys().next_back().copied(),
-        )
+        (WalPosition { system_identifier, timeline: segment.timeline, lsn }, later.collect())
     }))
 }
 
-/// The newest segment of each archive that this server began after the archive that it now writes. Such an archive
-/// exists only if the server went back in time. File names are not encrypted, so the listing needs no passphrase.
-async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, Segment>, Error> {
+/// The [`extent`] of each archive that this server began after the archive that it now writes. Such an archive exists
+/// only if the server went back in time. File names are not encrypted, so the listing needs no passphrase.
+async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, Extent>, Error> {
     let config = fs::read_to_string(pgbackrest.folder.join(CONFIG_FILE))?;
     let path = config.lines().find_map(|line| line.strip_prefix("repo1-path=")?.rsplit_once('/'));
     let (root, own) = path.ok_or_else(|| archive_error("pgBackRest's configuration names no repository"))?;
@@ -89,10 +89,33 @@ async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, 
         let Some(generation) = later_generation(own, folder) else {
             continue;
         };
-        let files = pgbackrest.run(&["repo-ls", &root, "--recurse", &format!("{folder}/archive")]).await?;
-        later.extend(segments(&files).max().map(|segment| (generation, segment)));
+        let wal = format!("{folder}/archive");
+        let files = pgbackrest.run(&["repo-ls", &root, "--recurse", "--output=json", &wal]).await?;
+        later.extend(extent(&files)?.map(|extent| (generation, extent)));
     }
     Ok(later)
+}
+
+/// An archive's newest segment, and the archive's restorable times if it has a base backup.
+type Extent = (Segment, Option<Range>);
+
+/// Reads an archive's extent from the output of `repo-ls --output=json`. `None` if the archive has no segment.
+fn extent(listing: &str) -> Result<Option<Extent>, Error> {
+    #[derive(Deserialize)]
+    struct Entry {
+        /// In seconds since the Unix epoch, rounded down. A folder has no time.
+        #[serde(default)]
+        time: u64,
+    }
+    let files: BTreeMap<String, Entry> = serde_json::from_str(listing)
+        .map_err(|error| archive_error(format!("cannot read the output of pgbackrest repo-ls: {error}")))?;
+    let newest = files.iter().filter_map(|(path, file)| Some((segments(path).next()?, file.time))).max();
+    // PostgreSQL archives a file with this extension when a base backup ends.
+    let bases = files.iter().filter(|(path, _)| path.rsplit('.').next() == Some("backup"));
+    let from = bases.map(|(_, file)| Stamp((file.time + 1) * 1_000)).min();
+    Ok(newest.map(|(segment, time)| {
+        (segment, from.map(|from| Range { from, until: from.max(Stamp(time * 1_000)) }))
+    }))
 }
 
 impl Pitr {
@@ -116,5 +139,24 @@ impl Pitr {
         replace_data_dir(host, &restored).await?;
         info!(last_commit = %clock::show(recovered.reached.time), "the server was restored from its WAL archive");
         start_replaced(host).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_is_restorable_from_its_first_base_backup_to_its_last_segment() {
+        let listing = r#"{".":{"type":"path"},
+            "reeve/15-1/0000000200000000/000000020000000000000005-f191.zst":{"type":"file","size":9,"time":100},
+            "reeve/15-1/0000000200000000/000000020000000000000005.00000028.backup":{"type":"file","size":4,"time":100},
+            "reeve/15-1/0000000200000000/000000020000000000000006-3d3e.zst":{"type":"file","size":8,"time":160},
+            "reeve/archive.info":{"type":"file","size":3,"time":900}}"#;
+        let newest = Segment { timeline: 2, number: 6 };
+        let range = Range { from: Stamp(101_000), until: Stamp(160_000) };
+        assert_eq!(extent(listing).unwrap(), Some((newest, Some(range))));
+        assert_eq!(extent(&listing.replace(".backup", ".tmp")).unwrap(), Some((newest, None)));
+        assert_eq!(extent(r#"{".":{"type":"path"}}"#).unwrap(), None);
     }
 }

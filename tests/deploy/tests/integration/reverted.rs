@@ -29,6 +29,8 @@ fn a_replay_after_a_second_revert_follows_the_archive_that_the_registry_has_forg
     user.ok("group resume local-1 --from-here --confirm local-1")?;
     wait("the snapshot's rows", || has_rows(&user, TENANT, 100))?;
     let second = new_archive(&user, &[&first])?;
+    write_and_archive(&user, 130, &second)?;
+    let with_130_rows = run(Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%S.%6NZ"]))?;
     write_and_archive(&user, 150, &second)?;
 
     // The snapshot's registry knows only the first archive, which ends with 120 rows.
@@ -36,7 +38,10 @@ fn a_replay_after_a_second_revert_follows_the_archive_that_the_registry_has_forg
     user.ok("group resume local-1 --replay --confirm local-1")?;
     wait("the second archive's rows", || has_rows(&user, TENANT, 150))?;
     let third = new_archive(&user, &[&first, &second])?;
-    write_and_archive(&user, 160, &third)
+    write_and_archive(&user, 160, &third)?;
+
+    user.ok(&format!("restore {TENANT} --time {} --confirm {TENANT}", with_130_rows.trim()))?;
+    wait("the rows of a time in the forgotten archive", || has_rows(&user, TENANT, 130))
 }
 
 /// Waits until the group writes an archive that has a base backup and is not in `former`. Returns the archive's folder.

@@ -61,8 +61,8 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("behind.*", ANY),
                 ("behind_archive", ANY),
                 ("persist", ANY),
-                ("later_archive_epoch", ANY),
-                ("later_archive_wal_key", ANY),
+                ("later_archives", ANY),
+                ("later_archives[].*", ANY),
             ],
         },
         RpcSpec {

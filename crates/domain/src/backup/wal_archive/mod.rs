@@ -7,9 +7,12 @@
 pub mod bases;
 pub mod deleted_tenants;
 pub mod drill;
+mod later;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::later::LaterArchive;
+pub(crate) use self::later::adopt_later;
 use super::restore::{Restore, Source};
 use super::{DAY_MS, RESOURCE_PREFIX, Store, store};
 use crate::cluster::version;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::order::{Order, Requested};
 use super::Group;
 use super::replication::{Lsn, Observation, Transition};
-use crate::backup::wal_archive::{ArchiveRef, Generation};
+use crate::backup::wal_archive::{ArchiveRef, LaterArchive};
 use crate::ids::Epoch;
 use crate::machine::state::State;
 use crate::values::Name;
@@ -48,17 +48,17 @@ pub struct Mark {
 }
 
 /// The proof that a primary went back in time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Finding {
     pub position: WalPosition,
     /// The higher position that the server had already reached.
     pub seen: WalPosition,
     pub source: Source,
-    /// The server's newest archive in the store, if that archive is later than the one that the server writes. A
-    /// registry that went back in time together with the server does not know this archive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub later_archive: Option<Generation>,
+    /// The server's archives in the store that are later than the one that the server writes, oldest first. A registry
+    /// that went back in time together with the server does not know these archives.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_archives: Vec<LaterArchive>,
 }
 
 /// The place that recorded the higher position, `Finding::seen`.
@@ -100,7 +100,7 @@ pub struct Record {
 }
 
 /// A primary's report of its position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub position: WalPosition,
     pub finding: Option<Finding>,
@@ -127,12 +127,14 @@ impl WalPosition {
 }
 
 impl Finding {
-    /// Combines two findings about one server. The result has the later position and the later archive.
+    /// Combines two findings about one server. The result has the later position, and the longer list of archives.
     #[must_use]
     pub fn merge(self, other: Finding) -> Finding {
-        let later_archive = self.later_archive.max(other.later_archive);
-        let newest = if self.seen < other.seen { other } else { self };
-        Finding { later_archive, ..newest }
+        let (newest, older) = if self.seen < other.seen { (other, self) } else { (self, other) };
+        match newest.later_archives.len() < older.later_archives.len() {
+            true => Finding { later_archives: older.later_archives, ..newest },
+            false => newest,
+        }
     }
 }
 
@@ -159,8 +161,8 @@ impl State {
     }
 }
 
-fn finding(state: &State, group: &Name) -> Option<Finding> {
-    state.wal_positions.get(group)?.finding
+fn finding<'a>(state: &'a State, group: &Name) -> Option<&'a Finding> {
+    state.wal_positions.get(group)?.finding.as_ref()
 }
 
 /// The operator's choice, if the group's agent is still carrying it out.
@@ -200,8 +202,8 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     let marks = marks(state, group, remembered.as_ref());
     let all = marks.chain(known.map(|known| known.seen));
     let seen = all.filter(|seen| seen.system_identifier == position.system_identifier).max();
-    if let Some(finding) = report.finding {
-        let order = Order::Found { group: name, member: group.primary.clone(), finding };
+    if let Some(finding) = &report.finding {
+        let order = Order::Found { group: name, member: group.primary.clone(), finding: finding.clone() };
         return Review { seen, remembered, order: (known != Some(finding)).then_some(order) };
     }
     if seen.is_some_and(|seen| position.is_behind(&seen)) {
@@ -245,7 +247,7 @@ pub fn found_in_election(
     let seen = marks(state, group, remembered).max().filter(|seen| *lsn < seen.lsn)?;
     let timeline = reports.reports.get(candidate).map_or(seen.timeline, |report| report.timeline);
     let position = WalPosition { timeline, lsn: *lsn, ..seen };
-    let finding = Finding { position, seen, source: Source::Registry, later_archive: None };
+    let finding = Finding { position, seen, source: Source::Registry, later_archives: Vec::new() };
     Some(Order::Found { group: group.name.clone(), member: candidate.clone(), finding })
 }
 

@@ -49,7 +49,7 @@ impl Order {
                 Ok(Change::of(format!("{RESOURCE_PREFIX}{group}")))
             }
             Order::Found { group, member, finding } => {
-                if state.group(&group)?.primary != member || record(state, &group).finding == Some(finding) {
+                if state.group(&group)?.primary != member || super::finding(state, &group) == Some(&finding) {
                     return Ok(Change::none());
                 }
                 edit(state, &group, |record| (record.finding, record.choice) = (Some(finding), None));
@@ -99,7 +99,7 @@ impl Order {
     }
 }
 
-/// Records an operator's choice. The group begins a new epoch, and with it a new WAL archive. The former archive keeps
+/// Records an operator's choice. The group begins a new epoch, and with it a new WAL archive. The former archives keep
 /// the history that the server has lost.
 fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Result<Change, Refusal> {
     let mut group = state.group(name)?.clone();
@@ -123,8 +123,9 @@ fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Re
     if known.choice.as_ref() == Some(&choice) {
         return Ok(Change::none());
     }
-    let in_store = finding.later_archive.map(|later| later.epoch);
+    let in_store = finding.later_archives.last().map(|later| later.generation.epoch);
     group.epoch = archives.iter().map(|archive| archive.at.epoch).chain(in_store).fold(group.epoch, Ord::max);
+    wal_archive::adopt_later(state, at, &group, finding.seen.system_identifier, &finding.later_archives);
     let revision = state.revision.next();
     match state.replication.get_mut(name).filter(|_| is_election) {
         Some(replication) => {
@@ -148,7 +149,8 @@ fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Re
 fn archive_to_replay(state: &State, group: &Group, finding: &Finding) -> Result<ArchiveRef, Refusal> {
     let (name, server) = (&group.name, finding.seen.system_identifier);
     let known = wal_archive::of(state, name).iter().rfind(|one| one.at.system_identifier == server);
-    let unknown = finding.later_archive.filter(|later| known.is_none_or(|one| one.at.generation() < *later));
+    let newest = finding.later_archives.last().map(|later| later.generation);
+    let unknown = newest.filter(|later| known.is_none_or(|one| one.at.generation() < *later));
     let (archive, why) = match unknown {
         Some(later) => (
             wal_archive::wanted(state, group, server)

@@ -1,6 +1,6 @@
 //! Tests how the registry notices a primary that went back in time, and how an operator resumes it.
 
-use reeve_domain::backup::wal_archive::{self, ArchiveRef, Generation};
+use reeve_domain::backup::wal_archive::{self, ArchiveRef, Generation, LaterArchive, Range};
 use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
 use reeve_domain::group::replication::{Lsn, Observation, Transition};
@@ -8,7 +8,7 @@ use reeve_domain::group::reverted::{
     self, Choice, Finding, Mark, Order, Report, Requested, Source, WalPosition,
 };
 use reeve_domain::monitoring::alert::Kind;
-use reeve_domain::{Actor, Command, Epoch, Refusal};
+use reeve_domain::{Actor, Command, Epoch, Refusal, Stamp};
 
 use crate::backup::fixture::assert_refused;
 use crate::backup::wal_archive::{archiving, report, send};
@@ -20,7 +20,7 @@ fn at(timeline: u32, lsn: u64) -> WalPosition {
 }
 
 fn finding() -> Finding {
-    Finding { position: at(1, 100), seen: at(1, 900), source: Source::Archive, later_archive: None }
+    Finding { position: at(1, 100), seen: at(1, 900), source: Source::Archive, later_archives: Vec::new() }
 }
 
 pub fn found() -> Command {
@@ -140,10 +140,19 @@ fn a_resume_follows_an_archive_that_only_the_store_knows() {
         let (mut world, vn_1) = (archiving(), name("vn-1"));
         let listed = report(&world, "vn-1", &[(world.now, world.now)]);
         send(&mut world, listed.clone());
-        let in_store = Finding { later_archive: Some(Generation { epoch: Epoch(7), wal_key }), ..finding() };
+        let (snapshot, week_ms) = (world.now, 7 * 86_400_000);
+        let range = Range { from: Stamp(snapshot + 1_000), until: Stamp(snapshot + 2_000) };
+        let later = |epoch, wal_key, range| LaterArchive {
+            generation: Generation { epoch: Epoch(epoch), wal_key },
+            range,
+        };
+        let later_archives =
+            vec![later(3, 0, None), later(5, 0, Some(range)), later(7, wal_key, Some(range))];
+        let in_store = Finding { later_archives, ..finding() };
         let in_registry = Finding { seen: at(3, 50), source: Source::Registry, ..finding() };
-        let merged = in_store.merge(in_registry);
-        assert_eq!((merged.seen, merged), (at(3, 50), in_registry.merge(in_store)));
+        let merged = in_store.clone().merge(in_registry.clone());
+        assert_eq!((merged.seen, &merged), (at(3, 50), &in_registry.merge(in_store)));
+        world.now += 2 * week_ms;
         let order = Order::Found { group: vn_1.clone(), member: vn_1.clone(), finding: merged };
         world.say_as(Actor::Pilot, Command::Reverted(order));
 
@@ -157,6 +166,15 @@ fn a_resume_follows_an_archive_that_only_the_store_knows() {
         resume(&mut world, requested).unwrap();
         assert_eq!(reverted::choice(&world.state, &vn_1), Some(&expected));
         assert_eq!(wal_archive::wanted(&world.state, group(&world), 42).unwrap().epoch, Epoch(8));
+
+        // The registry lacks WAL key 1, so it cannot read an archive with that key.
+        let known = wal_archive::of(&world.state, &vn_1).iter().skip(1);
+        let known: Vec<_> = known.map(|one| (one.at.epoch.0, one.ranges().first().copied())).collect();
+        let all = [(3, None), (5, Some(range)), (7, Some(range))];
+        assert_eq!(known, all[..if wal_key == 0 { 3 } else { 2 }]);
+        let expired =
+            |ms: u64| wal_archive::expired(&world.state, group(&world), Stamp(world.now + ms)).is_some();
+        assert!(!expired(0) && expired(2 * week_ms), "the retention must count from the resume");
     }
 }
 

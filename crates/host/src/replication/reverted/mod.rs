@@ -90,7 +90,7 @@ impl Member {
         );
         let is_replaced = answer.as_ref().is_err_and(|status| reason(status) == Some(ErrorReason::Fenced));
         if let Some(finding) = self.positions.get().finding {
-            self.close_reverted(finding).await;
+            self.close_reverted(&finding).await;
         }
         // If the group has another primary, the server stays closed until the topology arrives.
         if is_replaced || self.is_reverted() {
@@ -151,11 +151,11 @@ impl Member {
         let mut last_choice = None;
         loop {
             let finding = self.positions.get().finding;
-            if let Some(finding) = finding {
+            if let Some(finding) = &finding {
                 self.close_reverted(finding).await;
             }
             let mut is_answered = true;
-            if let Some(position) = finding.map(|finding| finding.position).or(next) {
+            if let Some(position) = finding.as_ref().map(|finding| finding.position).or(next) {
                 match self.compare_with_registry(api, position, persist).await {
                     Ok(answer) if finding.is_some() => {
                         next = None;
@@ -198,7 +198,7 @@ impl Member {
         persist: bool,
     ) -> Result<SyncWalPositionResponse, Status> {
         let finding = self.positions.get().finding;
-        let mut call = Request::new(request(&Report { position, finding, persist }));
+        let mut call = Request::new(request(&Report { position, finding: finding.clone(), persist }));
         call.set_timeout(CALL_TIMEOUT);
         let answer = match api.agents().sync_wal_position(call).await {
             Ok(answer) => answer.into_inner(),
@@ -217,8 +217,13 @@ impl Member {
         };
         let position = finding.map_or(position, |finding| finding.position);
         if let Some(seen) = answer.seen.map(position_from_wire).filter(|seen| position.is_behind(seen)) {
-            self.record_finding(Finding { position, seen, source: Source::Registry, later_archive: None })
-                .await;
+            self.record_finding(Finding {
+                position,
+                seen,
+                source: Source::Registry,
+                later_archives: Vec::new(),
+            })
+            .await;
         }
         self.positions.update(|saved| saved.for_registry = None);
         Ok(answer)
@@ -241,8 +246,9 @@ impl Member {
             let end = archive::archived_end(&self.host, position.system_identifier).await?;
             // An operator may have resumed the server during the listing.
             let is_due = self.positions.get().for_archive.is_some();
-            if let Some((seen, later_archive)) = end.filter(|(end, _)| is_due && position.is_behind(end)) {
-                self.record_finding(Finding { position, seen, source: Source::Archive, later_archive }).await;
+            if let Some((seen, later_archives)) = end.filter(|(end, _)| is_due && position.is_behind(end)) {
+                self.record_finding(Finding { position, seen, source: Source::Archive, later_archives })
+                    .await;
             }
         }
         self.positions.update(|saved| saved.for_archive = None);
@@ -255,15 +261,18 @@ impl Member {
     /// Adds a finding to the saved one, and closes the server.
     async fn record_finding(&self, finding: Finding) {
         let known = self.positions.get().finding;
-        let finding = known.map_or(finding, |known| known.merge(finding));
-        if known != Some(finding) {
-            self.positions.update(|saved| saved.finding = Some(finding));
-            self.close_reverted(finding).await;
+        let finding = match known.clone() {
+            Some(known) => known.merge(finding),
+            None => finding,
+        };
+        if known.as_ref() != Some(&finding) {
+            self.positions.update(|saved| saved.finding = Some(finding.clone()));
+            self.close_reverted(&finding).await;
         }
     }
 
     /// Closes the server to tenants, and pauses its archiving. Safe to repeat.
-    async fn close_reverted(&self, finding: Finding) {
+    async fn close_reverted(&self, finding: &Finding) {
         archive::hold_archiving(&self.host);
         self.status.send_modify(|status| status.is_open = false);
         let closed = self.host.set_mode(Mode::Closed).await;

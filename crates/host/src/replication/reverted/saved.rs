@@ -15,7 +15,7 @@ use crate::disk;
 const FILE: &str = "wal_position.json";
 const FORMAT: u32 = 1;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     /// The position at which PostgreSQL started. It is kept until the registry has compared it. A later position must
     /// not be used instead, because newly written WAL could hide that the server went back in time.
@@ -45,21 +45,21 @@ impl PositionFile {
     }
 
     pub(super) fn get(&self) -> Saved {
-        *disk::lock(&self.saved)
+        disk::lock(&self.saved).clone()
     }
 
     /// Changes the state. If the file cannot be written, it is removed, because an outdated position would make a
     /// healthy server look as if it had gone back in time. The state is then kept only in memory.
     pub(super) fn update(&self, change: impl FnOnce(&mut Saved)) {
         let mut saved = disk::lock(&self.saved);
-        let before = *saved;
+        let before = saved.clone();
         change(&mut saved);
         if *saved == before {
             return;
         }
         let written = match *saved == Saved::default() {
             true => self.remove(),
-            false => self.write(*saved).inspect_err(|_| drop(self.remove())),
+            false => self.write(saved.clone()).inspect_err(|_| drop(self.remove())),
         };
         if let Err(error) = written {
             warn!(%error, path = %self.path.display(), "cannot save the state of the WAL position's check");

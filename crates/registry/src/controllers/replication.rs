@@ -73,7 +73,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
             return;
         };
         if let Some(found) = reverted_candidate(&context, &order) {
-            warn!(%group, "the former primary went back in time, so it is not promoted");
+            warn!(%group, "the former primary went back in time, and no standby has the lost WAL");
             if let Err(error) =
                 policy::propose(&context, permit, Command::Reverted(found), COMMIT_TIMEOUT).await
             {
@@ -99,7 +99,7 @@ async fn commit_all(context: NodeContext, group: Name, _lock: OwnedMutexGuard<()
     }
 }
 
-/// Checks whether `order` would promote a former primary that has lost WAL, for example because its machine was
+/// Checks whether `order` would give up WAL that the former primary has lost, for example because its machine was
 /// reverted to a snapshot. If so, returns the finding to commit instead of `order`.
 fn reverted_candidate(context: &NodeContext, order: &Advance) -> Option<reverted::Order> {
     let state = &context.consensus.published().state;
@@ -141,8 +141,13 @@ fn next_transition(context: &NodeContext, name: &Name) -> Option<Advance> {
         true => plan(group, replication?, &seen, now),
         false => Decision::Commit(Transition::AwaitMembers(forgotten)),
     };
+    let mark = context.replication.mark(name);
     let transition = match decision {
-        Decision::Commit(transition) if reverted::blocks(state, group, &transition) => return None,
+        Decision::Commit(transition)
+            if reverted::blocks(state, group, mark.as_ref(), &seen, &transition, now) =>
+        {
+            return None;
+        }
         Decision::Commit(transition) => transition,
         Decision::Healthy => match updates::next(state, group, &seen, now)? {
             Step::SwitchOverTo(target) => Transition::SwitchOverForUpdate { target: target.clone() },

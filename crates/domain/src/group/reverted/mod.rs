@@ -18,14 +18,16 @@ use serde::{Deserialize, Serialize};
 
 pub use self::order::{Order, Requested};
 use super::Group;
-use super::replication::{Lsn, Observation, Transition};
+use super::replication::{Cause, Election, Lsn, Observation, Phase, Transition};
 use crate::backup::wal_archive::{ArchiveRef, LaterArchive};
-use crate::ids::Epoch;
+use crate::ids::{Epoch, Stamp};
 use crate::machine::state::State;
 use crate::values::Name;
 
 /// The prefix of a mark's resource name in audit records. The group's name follows.
 pub(crate) const RESOURCE_PREFIX: &str = "wal_position/";
+/// If an election's candidate is behind the mark, the election waits this long for the former primary's position.
+const POSITION_WAIT_MS: u64 = 10_000;
 
 /// A position up to which a server has flushed its WAL to disk. Even after a crash, the server's WAL reaches this
 /// position.
@@ -182,12 +184,22 @@ pub fn explain(state: &State, group: &Group) -> Option<String> {
     let next = match choice(state, name) {
         Some(Choice::Replay(_)) => "Its agent is replaying the archive".to_owned(),
         Some(Choice::FromHere) => "Its agent is opening it without the later commits".to_owned(),
-        None if needs_election(state, group) => {
-            format!("Fail over to a standby that is ahead, or run `reeve group resume {name} --from-here`")
-        }
+        None if needs_election(state, group) => format!(
+            "{}. To give up the later commits, run `reeve group resume {name} --from-here`",
+            ways_back_with_standbys(name)
+        ),
         None => format!("Run `reeve group resume {name}` with --replay or --from-here"),
     };
     Some(format!("{found}. {next}"))
+}
+
+/// How a group with standbys gets the commits back that its primary has lost.
+fn ways_back_with_standbys(name: &Name) -> String {
+    format!(
+        "If a standby is ahead, run `reeve group failover {name} --to STANDBY --accept-data-loss`. If no standby is \
+         ahead, run `reeve group fence {name}` and then `reeve group recover {name} --to OTHER_GROUP`, which replays \
+         the WAL archive"
+    )
 }
 
 /// Whether the group needs an election before its primary can admit clients again.
@@ -221,14 +233,34 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     Review { seen, remembered: mark, order }
 }
 
-/// Whether this transition must wait, because it would promote a former primary that went back in time.
-pub fn blocks(state: &State, group: &Group, transition: &Transition) -> bool {
-    state.is_reverted(&group.name)
-        && matches!(transition, Transition::Promote { candidate, .. } if *candidate == group.primary)
+/// Whether this transition must wait, because it would promote a member that went back in time, or that may have.
+///
+/// A standby that is behind the mark proves nothing, because the primary may not have sent it the last WAL. If the
+/// former primary is behind the mark too, all members may have gone back in time. Only a forced failover then promotes
+/// that standby.
+pub fn blocks(
+    state: &State,
+    group: &Group,
+    remembered: Option<&Mark>,
+    reports: &Observation,
+    transition: &Transition,
+    now: Stamp,
+) -> bool {
+    let Transition::Promote { candidate, position: lsn, .. } = transition else {
+        return false;
+    };
+    let election = unforced_election(state, group);
+    if let Some(found) = finding(state, &group.name) {
+        return *candidate == group.primary || (election.is_some() && *lsn < found.seen.lsn);
+    }
+    let is_starting = reports.reports.get(&group.primary).is_some_and(|report| report.position.is_none());
+    is_starting
+        && election.is_some_and(|election| now.millis_since(election.began) < POSITION_WAIT_MS)
+        && marks(state, group, remembered).any(|seen| *lsn < seen.lsn)
 }
 
-/// Checks whether this transition would promote a former primary that has lost WAL. If so, returns the order to commit
-/// instead of the transition.
+/// Checks whether the former primary has lost WAL, and whether this transition would promote a member that lacks that
+/// WAL. If so, returns the order to commit instead of the transition.
 pub fn found_in_election(
     state: &State,
     group: &Group,
@@ -240,15 +272,28 @@ pub fn found_in_election(
         return None;
     };
     // Skip the check after a restore of the registry. A failover after the registry's backup may have rewound the
-    // candidate, and the restored registry would not know about that failover.
-    if *candidate != group.primary || state.replication_of(group).is_restored() {
+    // former primary, and the restored registry would not know about that failover.
+    if state.replication_of(group).is_restored() {
         return None;
     }
-    let seen = marks(state, group, remembered).max().filter(|seen| *lsn < seen.lsn)?;
-    let timeline = reports.reports.get(candidate).map_or(seen.timeline, |report| report.timeline);
-    let position = WalPosition { timeline, lsn: *lsn, ..seen };
+    let report = reports.reports.get(&group.primary);
+    let own = match *candidate == group.primary {
+        true => *lsn,
+        false => unforced_election(state, group).and(report)?.position?.lsn,
+    };
+    let seen = marks(state, group, remembered).max().filter(|seen| own.max(*lsn) < seen.lsn)?;
+    let timeline = report.map_or(seen.timeline, |report| report.timeline);
+    let position = WalPosition { timeline, lsn: own, ..seen };
     let finding = Finding { position, seen, source: Source::Registry, later_archives: Vec::new() };
-    Some(Order::Found { group: group.name.clone(), member: candidate.clone(), finding })
+    Some(Order::Found { group: group.name.clone(), member: group.primary.clone(), finding })
+}
+
+/// The group's running election, unless an operator has accepted the loss of data for that election.
+fn unforced_election<'a>(state: &'a State, group: &Group) -> Option<&'a Election> {
+    match &state.replication.get(&group.name)?.phase {
+        Phase::Electing(election) if election.cause != Cause::Forced => Some(election),
+        _ => None,
+    }
 }
 
 /// The positions that the group's primary must have reached. A mark no longer counts after a promotion, because a

@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Choice, Finding, Mark, RESOURCE_PREFIX, Record, Resumed, needs_election};
+use super::{
+    Choice, Finding, Mark, RESOURCE_PREFIX, Record, Resumed, needs_election, ways_back_with_standbys,
+};
 use crate::backup::wal_archive::{self, ArchiveRef};
 use crate::cluster::version::RELEASE_0_4;
 use crate::group::replication::{Cause, Election, Transition};
@@ -113,8 +115,8 @@ fn resume(state: &mut State, at: Stamp, name: &Name, requested: Requested) -> Re
         Requested::FromHere => Choice::FromHere,
         Requested::Replay if is_election => {
             let why = format!(
-                "only the server of a group without standbys can replay its archive; fail over to a standby that is \
-                 ahead, or recover group {name} on another group"
+                "--replay works only for a group without standbys. {}",
+                ways_back_with_standbys(name)
             );
             return Err(Refusal::field("resume_reverted", why));
         }

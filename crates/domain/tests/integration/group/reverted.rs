@@ -3,7 +3,8 @@
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Generation, LaterArchive, Range};
 use reeve_domain::cluster::version;
 use reeve_domain::group::Group;
-use reeve_domain::group::replication::{Lsn, Observation, Transition};
+use reeve_domain::group::replication::commands::Action;
+use reeve_domain::group::replication::{self, Lsn, Observation, Position, Transition};
 use reeve_domain::group::reverted::{
     self, Choice, Finding, Mark, Order, Report, Requested, Source, WalPosition,
 };
@@ -12,7 +13,7 @@ use reeve_domain::{Actor, Command, Epoch, Refusal, Stamp};
 
 use crate::backup::fixture::assert_refused;
 use crate::backup::wal_archive::{archiving, report, send};
-use crate::fixture::standbys::{elect, quorum};
+use crate::fixture::standbys::{elect, manage, quorum};
 use crate::fixture::{TestCluster, name};
 
 fn at(timeline: u32, lsn: u64) -> WalPosition {
@@ -178,13 +179,12 @@ fn a_resume_follows_an_archive_that_only_the_store_knows() {
     }
 }
 
+fn promote(candidate: &str, lsn: u64) -> Transition {
+    Transition::Promote { candidate: name(candidate), position: Lsn(lsn), quorum: quorum(&[]) }
+}
+
 #[test]
 fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
-    let promote = |candidate, lsn| Transition::Promote {
-        candidate: name(candidate),
-        position: Lsn(lsn),
-        quorum: quorum(&[]),
-    };
     for fails_over in [true, false] {
         let (mut world, mut memory) = (TestCluster::hospital().with_standbys(), None);
         sync(&mut world, &mut memory, at(1, 900), false);
@@ -197,9 +197,18 @@ fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
         assert_eq!(found_in(&world, &promote("vn-2", 100)), None, "a standby may lack the last WAL");
         let order = found_in(&world, &promote("vn-1", 100)).unwrap();
         world.say_as(Actor::Pilot, Command::Reverted(order));
-        assert!(reverted::blocks(&world.state, group(&world), &promote("vn-1", 100)));
-        assert!(!reverted::blocks(&world.state, group(&world), &promote("vn-2", 100)));
-        assert_refused(resume(&mut world, Requested::Replay), "without standbys");
+        let blocks = |transition: Transition| {
+            reverted::blocks(
+                &world.state,
+                group(&world),
+                None,
+                &Observation::default(),
+                &transition,
+                Stamp(1_000),
+            )
+        };
+        assert!(blocks(promote("vn-1", 100)) && !blocks(promote("vn-2", 900)));
+        assert_refused(resume(&mut world, Requested::Replay), "`reeve group fence vn-1` and then");
         if fails_over {
             world.promote();
         } else {
@@ -208,4 +217,36 @@ fn an_election_does_not_promote_a_former_primary_that_lost_wal() {
         assert!(!world.state.is_reverted(&name("vn-1")));
         assert_eq!(found_in(&world, &promote("vn-1", 100)), None);
     }
+}
+
+#[test]
+fn a_standby_that_went_back_in_time_with_its_primary_needs_a_forced_failover() {
+    let (mut world, mut memory) = (TestCluster::hospital().with_standbys(), None);
+    sync(&mut world, &mut memory, at(1, 900), false);
+    world.advance(elect());
+    // Returns whether the standby's promotion waits, and the finding. `primary` is the former primary's position.
+    let check = |world: &TestCluster, primary: Option<u64>, standby: u64, now: u64| {
+        let position = primary.map(|lsn| Position { wal_epoch: Epoch(1), lsn: Lsn(lsn) });
+        let report = replication::Report { position, timeline: 1, ..Default::default() };
+        let seen = Observation { reports: [(name("vn-1"), report)].into(), ..Default::default() };
+        let (state, mark, transition) = (&world.state, memory.as_ref(), promote("vn-2", standby));
+        (
+            reverted::blocks(state, group(world), mark, &seen, &transition, Stamp(now)),
+            reverted::found_in_election(state, group(world), mark, &seen, &transition),
+        )
+    };
+    for (primary, standby, now, waits) in [
+        (None, 100, 1_000, true),
+        (None, 100, 60_000, false),
+        (None, 900, 1_000, false),
+        (Some(900), 100, 1_000, false),
+        (Some(100), 900, 1_000, false),
+    ] {
+        assert_eq!(check(&world, primary, standby, now), (waits, None), "{primary:?} {standby} {now}");
+    }
+    let order = check(&world, Some(100), 100, 1_000).1.unwrap();
+    world.say_as(Actor::Pilot, Command::Reverted(order)).outcome.unwrap();
+    assert!(check(&world, Some(100), 100, 60_000).0);
+    world.say(manage(Action::Failover { target: None, accept_data_loss: true })).outcome.unwrap();
+    assert_eq!(check(&world, Some(100), 100, 60_000), (false, None));
 }

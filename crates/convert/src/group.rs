@@ -21,11 +21,14 @@ pub fn endpoint(endpoint: &Endpoint) -> v1::Endpoint {
 }
 
 /// A member's state. All members of a fenced group are fenced, whatever they report.
-fn member_state(group: &Group, member: &Member, is_current: bool) -> v1::member::State {
+fn member_state(state: &State, group: &Group, member: &Member, is_current: bool) -> v1::member::State {
     match member.status {
         _ if group.fenced => v1::member::State::Fenced,
         MemberStatus::Joining => v1::member::State::Joining,
         _ if !is_current => v1::member::State::Unknown,
+        MemberStatus::Ready if member.name == group.primary && state.is_reverted(&group.name) => {
+            v1::member::State::Closed
+        }
         MemberStatus::Ready => v1::member::State::Ready,
         MemberStatus::Down => v1::member::State::Down,
     }
@@ -53,7 +56,7 @@ pub fn group(state: &State, group: &Group, liveness: &AgentLiveness, now: Stamp)
         let is_current = silence::is_current(state, liveness, &member.name, now);
         v1::Member {
             name: member.name.to_string(),
-            state: member_state(group, member, is_current) as i32,
+            state: member_state(state, group, member, is_current) as i32,
             endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
             postgres_version: member.facts.postgres_version.clone(),
             last_seen: seen

@@ -228,6 +228,9 @@ fn with_next_command(failure: Failure, group: &str, action: &Action) -> Failure 
                 "add a standby with `reeve cluster join-token --role agent --name NAME --region REGION --group {group}`"
             )
         }
+        (Some(ErrorReason::BadField), Some("resume_reverted")) => {
+            format!("`reeve group get {group}` shows the group's state and the next command")
+        }
         (Some(ErrorReason::BadField), Some("group" | "to" | "member")) => {
             format!("`reeve group get {group}` shows the members, their roles and their lag")
         }

@@ -44,6 +44,7 @@ async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() 
     revert().await?;
     app.expect(&format!("group get {GROUP}"), 0, &["went back in time", "--replay or --from-here"])?;
     app.eventually("alert ls", |alerts| alerts.to_string().contains("ServerReverted")).await?;
+    app.eventually(&format!("group get {GROUP}"), |group| group["members"][0]["state"] == "closed").await?;
     app.expect(&format!("group resume {GROUP} --replay --confirm {GROUP}"), 0, &[])?;
     app.expect_digest("hue", &archived).await?;
     app.admit("hue", 1).await?;

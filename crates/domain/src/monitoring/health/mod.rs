@@ -243,6 +243,9 @@ fn ready(state: &State, tenant: &Tenant, stats: Option<&DatabaseMeasurements>, n
         let message = format!("{} for {}: {detail}", cause.as_str(), ago(now, *since));
         return tell(Grade::Bad, message.trim_end_matches(": ").to_owned());
     }
+    if state.is_reverted(&tenant.placement.group) {
+        return tell(Grade::Unknown, "not checked while the primary is closed".to_owned());
+    }
     let Some(tried) = stats.and_then(|stats| stats.tried) else {
         return tell(Grade::Unknown, "no recent login probe".to_owned());
     };

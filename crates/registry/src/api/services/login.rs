@@ -306,6 +306,10 @@ fn usable(
             resolution.role = login.role();
             return Ok((shown(state, login), resolution));
         }
+        Some(_) if state.is_reverted(&tenant.placement.group) => {
+            "the tenant's primary went back in time, and stays closed until an operator resumes it; see \
+             `reeve tenant status`"
+        }
         Some((_, database_login::Status::Ready | database_login::Status::ReadyWithWarning(_))) => {
             "the tenant has no primary on that network now; see `reeve tenant status`"
         }

@@ -132,6 +132,9 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Status> {
             markup::section(visit.t("Changes of primary"), nothing(), replication(history)),
         ]
     };
+    if observed.replication.as_ref().is_ok_and(|status| status.reverted) {
+        body.insert(0, after_revert(visit, group));
+    }
     body.insert(0, super::alerts::of_group(visit, group).await);
     let tenants = with_query("/tenants", &[("group", &group.name)]);
     let mut buttons = vec![markup::button(Emphasis::Plain, tenants, visit.t("Show its tenants"))];
@@ -309,6 +312,31 @@ fn disk_fact(visit: &Visit, disk: &v1::Disk) -> (String, Markup) {
     (label, lines([join([free, badge(tone, warning)]), used]))
 }
 
+/// The commands that continue a group whose primary went back in time. Each may lose commits, so the console leaves
+/// them to the CLI.
+fn after_revert(visit: &Visit, group: &v1::Group) -> Markup {
+    let name = &group.name;
+    let mut choices = Vec::new();
+    let replay = match group.members.len() {
+        1 => format!("reeve group resume {name} --replay"),
+        _ => {
+            choices.push((
+                visit.t("If a standby is ahead, promote that standby:"),
+                format!("reeve group failover {name} --to STANDBY --accept-data-loss"),
+            ));
+            format!("reeve group fence {name}\nreeve group recover {name} --to OTHER_GROUP")
+        }
+    };
+    choices.push((visit.t("To get the commits back from the WAL archive:"), replay));
+    choices.push((
+        visit.t("To go on without the commits that the primary has lost:"),
+        format!("reeve group resume {name} --from-here"),
+    ));
+    let body = choices.iter().flat_map(|(when, command)| [markup::paragraph(when), markup::snippet(command)]);
+    let runbook = link("/runbooks/ServerReverted", visit.t("Runbook"));
+    markup::section(visit.t("The primary went back in time"), runbook, join(body))
+}
+
 fn failover(visit: &Visit, status: &v1::ReplicationStatus) -> Markup {
     let standbys = status.quorum.as_ref().map(|quorum| quorum.standbys.join(", ")).unwrap_or_default();
     markup::facts(vec![
@@ -376,6 +404,19 @@ mod tests {
             risks(&Visit::with_role(Role::Auditor, ""), &fenced, &[alert(""), alert("other"), alert("g")]),
             ["The group is fenced.", "b: down", "c: agent not reporting", "A disk of g is low."]
         );
+    }
+
+    #[test]
+    fn a_reverted_group_is_offered_only_the_commands_that_work_for_it() {
+        let mut group = group();
+        for (members, offered, left_out) in
+            [(3, "group recover g", "--replay"), (1, "resume g --replay", "failover")]
+        {
+            group.members.truncate(members);
+            let shown = after_revert(&Visit::with_role(Role::Auditor, ""), &group).to_string();
+            assert!(shown.contains(offered) && shown.contains("resume g --from-here"), "{shown}");
+            assert!(!shown.contains(left_out), "{shown}");
+        }
     }
 
     #[test]

@@ -61,8 +61,7 @@ pub(super) fn specs() -> Vec<RpcSpec> {
                 ("behind.*", ANY),
                 ("behind_archive", ANY),
                 ("persist", ANY),
-                ("later_archives", ANY),
-                ("later_archives[].*", ANY),
+                ("later_archives.*", ANY),
             ],
         },
         RpcSpec {

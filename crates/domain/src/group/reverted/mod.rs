@@ -193,6 +193,16 @@ pub fn explain(state: &State, group: &Group) -> Option<String> {
     Some(format!("{found}. {next}"))
 }
 
+/// Like [`explain`], but short enough for an alert's detail.
+pub(crate) fn explain_briefly(state: &State, group: &Group) -> Option<String> {
+    let name = &group.name;
+    let found = finding(state, name)?;
+    match needs_election(state, group) {
+        true => Some(format!("{found}. `reeve group get {name}` lists the ways to continue")),
+        false => explain(state, group),
+    }
+}
+
 /// How a group with standbys gets the commits back that its primary has lost.
 fn ways_back_with_standbys(name: &Name) -> String {
     format!(

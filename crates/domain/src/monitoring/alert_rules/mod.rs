@@ -107,7 +107,7 @@ pub fn evaluate(state: &State, seen: AlertInputs<'_>, terms: AgeLimits, now: Sta
     let mut explained = instances(&mut evaluation, state, seen, now);
     explained.extend(replication(&mut evaluation, state, seen, now));
     for group in groups_in_use(state) {
-        if let Some(detail) = crate::group::reverted::explain(state, group) {
+        if let Some(detail) = crate::group::reverted::explain_briefly(state, group) {
             evaluation.say(Kind::ServerReverted, group.name.as_str(), detail);
             explained.insert(&group.name);
         }

@@ -107,6 +107,23 @@ impl Machine {
     /// Fills in the defaults, and changes nothing. Without `external`, the agent runs its own PostgreSQL.
     pub(crate) fn new(args: &MachineArgs, external: Option<ExternalServer>) -> Result<Machine, Failure> {
         let service = if external.is_some() { Service::ExternalAgent } else { Service::Agent };
+        Machine::with_agent(args, service, external)
+    }
+
+    /// Like [`Machine::new`], but expects the agent whose package is installed. A recovery starts no agent for an
+    /// external server, but must give the store's files to that agent's user.
+    pub(crate) fn for_recovery(args: &MachineArgs) -> Result<Machine, Failure> {
+        let is_installed = |service: Service| process::systemctl(&["cat", service.name()]).is_ok();
+        let is_external =
+            args.dir.is_none() && !is_installed(Service::Agent) && is_installed(Service::ExternalAgent);
+        Machine::with_agent(args, if is_external { Service::ExternalAgent } else { Service::Agent }, None)
+    }
+
+    fn with_agent(
+        args: &MachineArgs,
+        service: Service,
+        external: Option<ExternalServer>,
+    ) -> Result<Machine, Failure> {
         let dir = args.dir.as_deref().map(std::path::absolute).transpose().map_err(anyhow::Error::from)?;
         let (node, agent, account) = match &dir {
             Some(dir) => (
@@ -151,6 +168,11 @@ impl Machine {
 
     pub(crate) fn console_url(&self) -> String {
         format!("https://{}", invite::address(&self.host, self.base_port + CONSOLE))
+    }
+
+    /// Whether this machine's agent runs its own PostgreSQL.
+    pub(crate) fn runs_postgres(&self) -> bool {
+        self.agent.service == Service::Agent
     }
 
     /// Whether `--allow` was left out, so that only this machine may connect to PostgreSQL.
@@ -213,7 +235,7 @@ impl Machine {
             ports.extend([0, PEER, CONSOLE].map(|offset| (self.public(self.base_port + offset), "--port")));
             ports.push((self.loopback(NODE_HTTP), "--port"));
         }
-        if !self.agent.config.exists() {
+        if !self.agent.config.exists() && (self.runs_postgres() || self.external.is_some()) {
             ports.push((self.loopback(AGENT_HTTP), "--port"));
             if self.external.is_none() {
                 if ports.iter().any(|(address, _)| address.port() == self.postgres_port) {

@@ -217,7 +217,8 @@ impl Facts<'_> {
                 format!("give them the address {address}"),
             ));
         }
-        if machine.allows_only_itself() {
+        let has_new_group = forecast.groups.iter().any(|group| self.obstacle(group).is_none());
+        if has_new_group && machine.allows_only_itself() {
             notes.push(Note::new(
                 "without --allow, a tenant that has no allowlist accepts connections only from this machine",
                 "add your services' networks to postgres.default_cidrs in agent.toml, and restart the agent",
@@ -251,10 +252,12 @@ fn left_alone(group: &GroupForecast, obstacle: &Obstacle) -> Note {
     let recover = format!("reeve group fence {name}; reeve group recover {name} --to GROUP");
     match obstacle {
         Obstacle::External => Note::new(
-            format!("{name} is an external group, whose server Reeve does not restore"),
             format!(
-                "if its agent is lost: reeve host invite agent HOST --name {primary} --region {region} --group {name} \
-                 --external URL"
+                "{name} is an external group, so its databases stay on that server, which was not checked"
+            ),
+            format!(
+                "if its agent {primary} is lost: reeve host invite agent HOST --region {region} --group {name} \
+                 --external URL --server-ca FILE --password-file FILE"
             ),
         ),
         Obstacle::Answers(address) => Note::new(

@@ -60,6 +60,12 @@ pub(super) async fn run(
     }
     if let Some(machine) = machine {
         machine.bin_dir = bin_dir;
+        let is_lost = |group: &&GroupForecast| forecast.obstacle(group, &answering, postgres).is_none();
+        if let Some(group) = forecast.groups.iter().find(is_lost).filter(|_| !machine.runs_postgres()) {
+            let what = format!("{} cannot be recovered on this machine", group.name);
+            let failure = Failure::error(what, "reeve-agent-external runs no PostgreSQL");
+            problems.push(failure.fix("install the package reeve-agent in its place"));
+        }
         if let Some(path) = machine.existing_files().first().filter(|_| earlier.is_none()) {
             let what = format!("{} belongs to an installation on this machine", path.display());
             let failure = Failure::new(Exit::Conflict, what, "a recovery overwrites nothing");

@@ -65,7 +65,7 @@ pub struct Recover {
 
 pub async fn run(args: Recover, session: &Session) -> Result<(), Failure> {
     let source = Source::new(&args)?;
-    let mut machine = match Machine::new(&args.machine, None) {
+    let mut machine = match Machine::for_recovery(&args.machine) {
         Err(_) if args.trial.dry_run && !geteuid().is_root() => None,
         machine => Some(machine?),
     };

@@ -114,7 +114,12 @@ impl Source {
         if !output.status.success() {
             let why = String::from_utf8_lossy(&output.stderr);
             let failure = Failure::error(NOT_RECOVERED, why.trim().trim_start_matches("Error: "));
-            return Err(failure.fix("check the store, the key, and that this user may read the store"));
+            return Err(failure.fix(match self.s3 {
+                Some(_) => {
+                    "check the URL, --key-file, and the bucket's options, such as --endpoint and --ca-file"
+                }
+                None => "check the store, the key, and that this user may read the store",
+            }));
         }
         let printed = serde_json::from_slice::<Restored>(&output.stdout);
         Ok(printed.with_context(|| format!("{} printed unexpected output", program.display()))?)

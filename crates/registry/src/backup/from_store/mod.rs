@@ -66,7 +66,12 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
     let root = KeyRing::load(KeyFile::parse(&request.key).ok_or_else(unfit_key)?, None, None)?;
     let store = request.open(&Location::parse(&request.url).map_err(Error::Unfit)?)?;
     let mut notes = Vec::new();
-    let (file, mut backup) = choose::newest_intact(&request, &root, &mut notes).await?;
+    let chosen = choose::newest_intact(&request, &root, &mut notes).await;
+    let (file, mut backup) = chosen.map_err(|error| match error {
+        // Leave out the advice, because it names settings of a node, which `reeve recover` does not read.
+        Error::Store { what, .. } => Error::Unfit(format!("the store cannot be read: {what}")),
+        other => other,
+    })?;
     let state = &mut backup.state;
     release::check(state.cluster.version).map_err(Error::Unfit)?;
 

@@ -1,12 +1,13 @@
 //! Tests `reeve recover --dir` after the loss of a machine that `reeve setup --dir` has set up.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::{free_ports, program};
+use reeve_support::s3::{BUCKET, Options, Server};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -179,7 +180,7 @@ fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> 
 fn tenants_are_named_and_reclaimed_if_the_registrys_backup_has_none() -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
-    set_up_machine(&user)?;
+    set_up_machine(&user, "store")?;
     user.ok("cluster snapshot save early.snapshot")?;
     let ids = create_tenants(&user)?;
     for (slug, rows) in TENANTS {
@@ -202,6 +203,47 @@ fn tenants_are_named_and_reclaimed_if_the_registrys_backup_has_none() -> Result<
     Ok(())
 }
 
+#[test]
+fn a_bucket_is_enough_to_recover_every_tenant() -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let server = runtime.block_on(Server::start(Options::default()))?;
+    let dir = test_folder()?;
+    let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
+    // `archive_wal` looks for the archive in the folder `store`.
+    symlink(server.folder(), at("store"))?;
+    // Before 2.53, pgBackRest cannot verify a certificate for an IP address.
+    let endpoint = server.endpoint().replace("127.0.0.1", "localhost");
+    let bucket = |secret_key: PathBuf| {
+        format!(
+            "s3://{BUCKET}/vn --endpoint {endpoint} --ca-file {} --access-key-file {} --secret-key-file {}",
+            server.ca_file().display(),
+            server.access_key_file().display(),
+            secret_key.display()
+        )
+    };
+    set_up_machine(&user, &bucket(server.secret_key_file()))?;
+    create_tenants(&user)?;
+    let (_, options) = machine()?;
+    let recover =
+        |secret_key: PathBuf| format!("recover {} --key-file pasted.key {options}", bucket(secret_key));
+    wait_for_registry_backup(&user, &recover(server.secret_key_file()).replace("--dir home", "--dir other"))?;
+    for (slug, rows) in TENANTS {
+        fill(&user, slug, rows)?;
+    }
+    archive_wal(&user, "instances")?;
+    destroy(&at("home"))?;
+    fs::remove_dir_all(at("config"))?;
+
+    user.fails(&recover(server.wrong_key_file()), 1, "the store cannot be read")?;
+    let report = user.json(&recover(server.secret_key_file()))?;
+    ensure!(states(&report) == ["recovered"; 2], "{report}");
+    for (slug, rows) in TENANTS {
+        has_rows(&user, slug, rows)?;
+    }
+    user.ok("backup create cho-ray")?;
+    Ok(())
+}
+
 pub fn test_folder() -> Result<TempDir> {
     let dir = tempfile::tempdir()?;
     // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
@@ -211,15 +253,15 @@ pub fn test_folder() -> Result<TempDir> {
 
 /// Sets up a machine with the tenants. Returns the tenants' ids.
 pub fn set_up(user: &User) -> Result<Vec<Value>> {
-    set_up_machine(user)?;
+    set_up_machine(user, "store")?;
     create_tenants(user)
 }
 
-/// Sets up a machine in `home`, with a store in `store`, a copy of the root key in `pasted.key`, and the schema channel
-/// `app`.
-fn set_up_machine(user: &User) -> Result<()> {
+/// Sets up a machine in `home`, with a copy of the root key in `pasted.key`, and the schema channel `app`. `store` is
+/// the store's URL, followed by a bucket's options.
+fn set_up_machine(user: &User, store: &str) -> Result<()> {
     let (_, options) = machine()?;
-    let key = user.json(&format!("setup --store store {options}"))?["root_key"].take();
+    let key = user.json(&format!("setup --store {store} {options}"))?["root_key"].take();
     let (start, end) = text(&key).split_at(32);
     fs::write(user.0.join("pasted.key"), format!("\u{feff}{start} {end}\r\n"))?;
 
@@ -274,7 +316,7 @@ pub fn archive_wal(user: &User, folder: &str) -> Result<()> {
     let segment = run(&mut switch)?.lines().last().context("no segment")?.to_owned();
     let pattern = format!("*/{folder}/*/{segment}-*.zst");
     wait("the rows in the archive", || {
-        let found = run(Command::new("find").arg(user.0.join("store")).arg("-path").arg(&pattern))?;
+        let found = run(Command::new("find").arg("-H").arg(user.0.join("store")).arg("-path").arg(&pattern))?;
         ensure!(!found.is_empty(), "{segment} is not archived in {folder}");
         Ok(())
     })

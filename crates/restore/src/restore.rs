@@ -9,7 +9,6 @@ use reeve_storage::backup::clock::Check;
 use reeve_storage::backup::pgbackrest::info::Info;
 use reeve_storage::backup::pgbackrest::replay::Stop;
 use reeve_storage::backup::pgbackrest::{self, CONFIG_FILE, absolute};
-use reeve_storage::backup::wal::SEGMENT_BYTES;
 
 use crate::checks;
 use crate::error::{Error, failed, summary};
@@ -102,11 +101,11 @@ impl Target {
             replayed.warnings.extend(check.warnings());
         }
         replayed.warnings.extend(fallbacks);
-        let newest_start = info.newest_segment().map_or(0, |segment| segment.number * SEGMENT_BYTES);
+        let is_unfinished = info.newest_segment().is_some_and(|last| !last.is_reached_by(replayed.end_lsn));
         Ok(Server {
             bin_dir,
             last_commit: replayed.last_commit,
-            is_cut_short: time.is_none() && newest_start >= replayed.end_lsn,
+            is_cut_short: time.is_none() && is_unfinished,
             databases: replayed.databases,
             warnings: replayed.warnings,
         })

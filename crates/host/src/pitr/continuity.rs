@@ -122,8 +122,7 @@ impl Run {
 
     /// The segment in which a replay ended at `lsn`, unless the replay reached the run's last segment.
     pub(super) fn unfinished(&self, history: &History, lsn: u64) -> Option<Segment> {
-        let number = lsn / SEGMENT_BYTES;
-        (number < self.last.number).then(|| history.segment(number))
+        (!self.last.is_reached_by(lsn)).then(|| history.segment(lsn / SEGMENT_BYTES))
     }
 
     fn first_number(&self) -> u64 {
@@ -196,8 +195,8 @@ mod tests {
     fn a_replay_is_unfinished_until_it_reaches_the_last_segment() {
         let (run, history) =
             (Run { bases: Vec::new(), last: segment((1, 8)), gap: None }, History::parse(1, ""));
-        let ends = [0x500_2068, 0x800_0100, 0x900_0000].map(|lsn| run.unfinished(&history, lsn));
-        assert_eq!(ends, [Some(segment((1, 5))), None, None]);
+        let ends = [0x500_2068, 0x800_0000, 0x800_0100, 0x900_0000].map(|lsn| run.unfinished(&history, lsn));
+        assert_eq!(ends, [Some(segment((1, 5))), Some(segment((1, 8))), None, None]);
     }
 
     #[test]

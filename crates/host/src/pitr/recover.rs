@@ -78,6 +78,8 @@ struct Recovery<'a> {
     or_end: bool,
     /// Whether this server writes the archive.
     is_own: bool,
+    /// What the operator can do about missing or damaged WAL, if the command has no `--time` and no `--from-backups`.
+    choices: Option<&'static str>,
     progress: &'a Progress,
 }
 
@@ -88,13 +90,14 @@ impl Pitr {
         database: &str,
         progress: &Progress,
     ) -> Result<Recovered, Error> {
-        self.recover_databases(point, Some(database), progress).await
+        self.recover_databases(point, Some(database), None, progress).await
     }
 
     pub(super) async fn recover_databases(
         &self,
         point: &PointInTime,
         database: Option<&str>,
+        choices: Option<&'static str>,
         progress: &Progress,
     ) -> Result<Recovered, Error> {
         let host = &self.host;
@@ -122,6 +125,7 @@ impl Pitr {
                     target,
                     or_end: point.or_end,
                     is_own: wal::is_archiving(host, &name_of(repository)),
+                    choices,
                     progress,
                 };
                 recovery.run(&mut slot).await
@@ -197,7 +201,7 @@ impl Recovery<'_> {
         let gap = listing.gap_after(run).filter(|_| self.target.is_none());
         // The store's copy may have the missing file, and is tried next.
         if let Some(gap) = gap.as_ref().filter(|_| self.repository.copy.is_some()) {
-            return Err(cut_short(gap, None));
+            return Err(cut_short(gap, None, self.choices));
         }
         let is_there =
             slot.complete.as_ref().is_some_and(|(of, last, _)| (of, *last) == (&repository, run.last));
@@ -222,7 +226,7 @@ impl Recovery<'_> {
                 .push(format!("base backup {damaged} is damaged, so the older base backup {used} was used"));
         }
         if let Some(gap) = gap {
-            return Err(cut_short(&gap, slot.last_commit));
+            return Err(cut_short(&gap, slot.last_commit, self.choices));
         }
         let mut session = connect(&scratch::server(self.host).bulk_options("ctl_agent", "postgres")).await?;
         let exists: bool = sqlx::query_scalar(EXISTS).bind(self.database).fetch_one(&mut session).await?;
@@ -412,12 +416,12 @@ impl Recovery<'_> {
                 // PostgreSQL takes a damaged record for the end of the WAL, and silently loses the later commits.
                 Ok(()) if matches!(stop, Stop::End) => {
                     return match run.unfinished(&listing.history, slot.replayed_lsn) {
-                        Some(segment) => Err(damaged_wal(segment, slot.last_commit)),
+                        Some(segment) => Err(damaged_wal(segment, slot.last_commit, self.choices)),
                         None => Ok(()),
                     };
                 }
                 Ok(()) => return Ok(()),
-                Err(Failure::Unreadable(segment)) => return Err(damaged_wal(segment, None)),
+                Err(Failure::Unreadable(segment)) => return Err(damaged_wal(segment, None, self.choices)),
                 Err(Failure::Panic(why)) if !only.is_empty() => {
                     warn!(why, "replay failed without the other databases; restoring all of them");
                     only.clear();
@@ -476,22 +480,25 @@ fn latest_target(last_commit: Option<i64>) -> String {
     latest.map_or("and an earlier time".to_owned(), |time| time.to_string())
 }
 
-fn damaged_wal(segment: Segment, last_commit: Option<i64>) -> Error {
+fn damaged_wal(segment: Segment, last_commit: Option<i64>, choices: Option<&str>) -> Error {
     let latest = latest_target(last_commit);
-    let why = format!(
-        "replay ended early, because WAL segment {segment} is damaged. If the group is running, run `reeve backup \
-         base verify`, which causes a new base backup. Otherwise put an intact file back, add --from-backups, or \
-         give up the later commits with --time {latest}"
+    let usual = format!(
+        "If the group is running, run `reeve backup base verify`, which causes a new base backup. Otherwise put an \
+         intact file back, add --from-backups, or give up the later commits with --time {latest}"
     );
+    let choices = choices.unwrap_or(&usual);
+    let why = format!("replay ended early, because WAL segment {segment} is damaged. {choices}");
     Error::permanent(WAL_MISSING, why)
 }
 
-fn cut_short(gap: &str, last_commit: Option<i64>) -> Error {
+fn cut_short(gap: &str, last_commit: Option<i64>, choices: Option<&str>) -> Error {
     let latest = latest_target(last_commit);
-    let why = format!(
-        "{gap} is not in the store, although later segments are. Put the missing file back, restore a backup \
-         (for a lost group, add --from-backups), or give up the later commits with --time {latest}"
+    let usual = format!(
+        "Put the missing file back, restore a backup (for a lost group, add --from-backups), or give up the later \
+         commits with --time {latest}"
     );
+    let choices = choices.unwrap_or(&usual);
+    let why = format!("{gap} is not in the store, although later segments are. {choices}");
     Error::permanent(WAL_MISSING, why)
 }
 

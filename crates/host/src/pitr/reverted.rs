@@ -24,6 +24,10 @@ use super::{Pitr, archive_error, scratch, unsupported, wal};
 use crate::config_files::archive_command::{HOLD_FILE, folder};
 use crate::handle::Host;
 
+/// What the operator can do if the replay ends early.
+const CHOICES: &str = "The server stays closed. Put an intact file back, and the agent tries again. Or resume with \
+    --from-here, and restore each tenant to a time before that file";
+
 /// If archiving is on, makes PostgreSQL keep its finished WAL segments instead of archiving them.
 pub(crate) fn hold_archiving(host: &Host) {
     if wal::is_on(host)
@@ -126,7 +130,7 @@ impl Pitr {
     pub(crate) async fn replay_own_archive(&self, archive: WalArchiveRef, own: Lsn) -> Result<(), Error> {
         let (host, progress) = (&self.host, Progress::default());
         let point = PointInTime { archive: Some(archive), ..PointInTime::default() };
-        let mut recovered = self.recover_databases(&point, None, &progress).await?;
+        let mut recovered = self.recover_databases(&point, None, Some(CHOICES), &progress).await?;
         let restored = scratch::data_dir(host);
         if fs::read_dir(restored.join("pg_tblspc"))?.next().is_some() {
             return Err(unsupported("the archived server has a tablespace"));

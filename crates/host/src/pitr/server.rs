@@ -72,7 +72,7 @@ impl Pitr {
         check_replaceable(host).await?;
         scratch::remove(&restored).await?;
         let point = order.point_in_time.clone().unwrap_or_default();
-        let mut recovered = self.recover_databases(&point, None, progress).await?;
+        let mut recovered = self.recover_databases(&point, None, None, progress).await?;
         let data_dir = scratch::data_dir(host);
         if std::fs::read_dir(data_dir.join("pg_tblspc"))?.next().is_some() {
             return Err(unsupported("the lost server has a tablespace; recover it with --logical"));

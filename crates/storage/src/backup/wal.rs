@@ -22,6 +22,12 @@ impl Segment {
         };
         (name.len() == 24).then_some(segment)
     }
+
+    /// Whether a replay that ended at `end_lsn` has replayed a record of this segment. A replay that ended exactly at
+    /// the segment's start has not. PostgreSQL ends there if the segment's first record is damaged.
+    pub fn is_reached_by(self, end_lsn: u64) -> bool {
+        end_lsn > self.number * SEGMENT_BYTES
+    }
 }
 
 impl fmt::Display for Segment {

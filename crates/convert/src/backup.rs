@@ -1,4 +1,4 @@
-//! Converts backup stores, policies and the backup catalog.
+//! Converts backup stores, policies and the backup catalog to and from protobuf messages.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ fn millis(ms: u64) -> prost_types::Duration {
     time::duration(Duration::from_millis(ms))
 }
 
-/// Reads a change of a policy.
+/// Parses a request to update a backup policy.
 pub fn policy_update_from_wire(wire: &v1::UpdatePolicyRequest) -> Result<policy::Update, BadField> {
     let values = wire.policy.unwrap_or_default();
     if !wire.reset && values == v1::BackupPolicy::default() {

@@ -1,4 +1,4 @@
-//! Converts the checks and copies of backup stores.
+//! Converts the protobuf messages about checking a backup store and about copying one store to another.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub fn copy_status(state: &State, store: &Store, now: Stamp) -> Option<v1::Store
     })
 }
 
-/// The references to these backups.
+/// Converts each backup to a reference, which names the store, the tenant and the backup.
 pub fn backup_refs(from: &[&Backup]) -> Vec<v1::BackupRef> {
     let name = |backup: &&Backup| v1::BackupRef {
         store: backup.at.store.to_string(),
@@ -68,7 +68,7 @@ pub fn check_report_from_wire(
     })
 }
 
-/// Reads a primary's report about a round of copying.
+/// Reads a primary's report on the backups or WAL archives that it has copied to another store.
 pub fn copy_report_from_wire(
     agent: &Name,
     wire: &v1::StoreCopyReport,

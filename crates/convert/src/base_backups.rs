@@ -1,4 +1,5 @@
-//! Converts an archive's base backups and drills, and the messages about them between an agent and the registry.
+//! Converts a WAL archive's base backups and restore drills to protobuf. Also converts the messages that an agent and
+//! the registry exchange about base backups.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::{BadField, line, text, time};
 const LABEL_BYTES_MAX: usize = 64;
 const ERROR_CHARS_MAX: usize = 400;
 
-/// Converts an archive. A drill's tenant and error are left out unless `sees` accepts that tenant.
+/// Converts an archive. `sees` returns whether the caller may see a tenant. If the caller may not see the tenant of a
+/// drill, the result omits that tenant's slug and the drill's error.
 pub fn archive(state: &State, from: &Archive, sees: &dyn Fn(&TenantId) -> bool) -> v1::WalArchive {
     let written = state.groups.get(&from.at.group).and_then(|group| wal_archive::written(state, group));
     let slug = |id: &TenantId| {
@@ -71,7 +73,8 @@ fn job(from: &Requests) -> v1::BaseBackupJob {
     }
 }
 
-/// What an agent must know and do about an archive's base backups.
+/// Builds an agent's instructions for an archive. They list the damaged base backups and WAL segments, and any pending
+/// request to create or verify a base backup.
 pub fn orders(from: &Bases) -> v1::BaseBackupOrders {
     v1::BaseBackupOrders {
         damaged: from.damaged.iter().cloned().collect(),

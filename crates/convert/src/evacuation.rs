@@ -15,10 +15,12 @@ use crate::{operation, time};
 use reeve_proto::v1::evacuated_tenant::{Method as WireMethod, State as WireState};
 use reeve_proto::{error, v1};
 
+/// A warning for a tenant that is recovered after the registry itself was restored from a backup. The restored
+/// registry does not know of later moves, so the tenant may have newer data in another group.
 const MAY_HAVE_MOVED: &str = "the tenant came back from its last backup. If the tenant moved after the registry's \
     backup, the other group has newer rows";
 
-/// An evacuation with each of its tenants.
+/// Converts an evacuation, including the progress of each tenant.
 pub fn evacuation(state: &State, group: &Name, from: &Evacuation) -> v1::Evacuation {
     let (kind, to) = match &from.plan {
         Plan::Drain { to, .. } => (v1::evacuation::Kind::Drain, to.as_ref()),

@@ -32,7 +32,8 @@ const CHUNK: u64 = 1_000;
 pub struct SurvivingNode {
     pub cluster: String,
     pub node_id: u64,
-    /// If the directory was rolled back to an older copy, the log index that the node had reached before the rollback.
+    /// Set if the directory was rolled back to an older copy. Holds the log index that the node had reached before the
+    /// rollback.
     pub rolled_back_from: Option<u64>,
     _folder: DataDirLock,
 }
@@ -40,8 +41,8 @@ pub struct SurvivingNode {
 impl SurvivingNode {
     /// Locks a stopped node's directory, whichever node it belongs to.
     ///
-    /// A rolled-back directory is accepted, since it may be the best copy left. A directory is refused if its State
-    /// diverged from the State on the other nodes.
+    /// A directory that was rolled back to an older copy is accepted, since it may be the best copy left. A directory
+    /// is refused if its replicated state diverged from the state on the other nodes.
     pub fn take(data_dir: &Path) -> io::Result<SurvivingNode> {
         let rolled_back_from = divergence::rolled_back_from(data_dir)?;
         let (cluster, node_id) = data_dir::owner(data_dir)?;
@@ -76,15 +77,16 @@ pub fn read(
     let last = log.last()?.max(covered);
     let lacking = log.lacking(last.as_ref());
     let mut from = covered.map_or(0, |id| id.index + 1);
-    // `lacking` is the last entry that was once flushed, if the log no longer reaches it. If that entry has a later
-    // term than the log's last entry, the log is an older copy, and a later leader may have overwritten its final
-    // entries. In that case, apply only the committed entries.
+    // If the log has lost flushed entries, `lacking` is the id of the last lost entry. That id may have a later term
+    // than the log's last entry. The log is then an older copy, and a later leader may have overwritten the entries
+    // at its end. In that case, apply only the committed entries.
     let was_overwritten = lacking.zip(last).is_some_and(|(was, last)| was.leader_id > last.leader_id);
     let end = match Mutant::RecoverCommittedOnly.is_planted() {
         true => log.committed_end()?,
         false if was_overwritten => log.committed_end()?.max(from),
-        // The snapshot's last log id is at least as new as the log's. So if the log has entries at higher indexes,
-        // they are from an earlier term, and a later leader has replaced them. Do not apply them.
+        // No entry in the log has a greater id than the snapshot's last entry. Ids are ordered by term first, so any
+        // log entry with a higher index is from an earlier term. A later leader has replaced such entries, so do not
+        // apply them.
         false if last == covered => from,
         false => log.end()?,
     };

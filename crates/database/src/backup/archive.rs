@@ -287,8 +287,9 @@ pub fn header_with_gzip(header: &[u8], entries: u32) -> Vec<u8> {
     header
 }
 
-/// Returns `start`, the first bytes of an archive, without the entries that `is_left_out` selects. The selected
-/// entries must have no data block. `entries` is the archive's complete table of contents.
+/// Removes the entries that `is_left_out` selects from an archive's table of contents. The selected entries must have
+/// no data block. `start` holds the first bytes of the archive, and `entries` is the complete table of contents.
+/// Returns the bytes that replace `start`.
 ///
 /// An archive that was written to a pipe holds no byte offsets, so removing entries leaves the rest of the archive
 /// valid.
@@ -323,7 +324,7 @@ pub fn strip_end_of_rows(rows: &mut Vec<u8>) {
     }
 }
 
-/// The length of the complete rows at the start of a partially read block.
+/// Returns how many bytes at the start of `data` form complete rows. `data` is a block that has been read only in part.
 pub fn whole_rows(data: &[u8]) -> usize {
     let before_marker = &data[..data.len().saturating_sub(END_OF_ROWS.len())];
     memchr::memrchr(b'\n', before_marker).map_or(0, |at| at + 1)
@@ -401,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_version_and_compression_is_read_and_truncation_is_an_error() {
+    async fn every_supported_format_is_read_and_a_truncated_archive_is_an_error() {
         for (minor, method) in [(13, 1), (14, 0), (15, 3), (16, 1)] {
             let bytes = archive(minor, method);
             for chunk_bytes in [1, 1_000] {
@@ -426,7 +427,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_huge_text_is_refused_before_it_arrives() {
+    async fn a_huge_string_is_refused_as_soon_as_its_length_is_read() {
         // The database's name begins after 47 bytes.
         let bytes = [&archive(16, 0)[..47], &int_bytes(1 << 30)[..]].concat();
         let error = rows(&bytes, 7).await.unwrap_err();

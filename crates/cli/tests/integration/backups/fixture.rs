@@ -1,4 +1,4 @@
-//! Test tenants with data of many kinds, and helpers that back up the tenants and compare their data.
+//! Creates tenants with many kinds of data, and provides helpers that back up the tenants and compare their data.
 
 use std::fs;
 use std::ops::Deref;
@@ -111,7 +111,7 @@ impl<'a> Hospitals<'a> {
         self.expect_sql(slug, DIGEST, expected).await
     }
 
-    /// Checks how many databases are still being loaded, and how many a restore has replaced and kept.
+    /// Checks how many databases are still being loaded, and how many old databases have been kept after a restore.
     /// Also checks that the temporary roles for loading a dump have all been dropped.
     pub async fn expect_side_databases(&self, loading: usize, replaced: usize) -> Result<()> {
         let count = "SELECT count(*) FILTER (WHERE datname ~ '_new_'), count(*) FILTER (WHERE datname ~ '_old_'), \

@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use super::fixture::{Failpoints, Hospitals, TIMEOUT, run, small_fleet};
 use super::relocate::start_move;
 
-/// The test makes its dumps on this server, and later moves the tenant there.
+/// The test makes its dumps on this server, and later moves an imported tenant there.
 const OTHER: &str = "eu-1";
 const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/tests/dumps");
 const READ_ONLY: &str = "25006";
@@ -157,8 +157,8 @@ async fn a_move_refuses_every_write(app: &Hospitals<'_>, failpoints: &Failpoints
         ("SELECT lo_truncate(lo_open(4242, 131072), 0)", FORBIDDEN),
         ("SELECT lo_unlink(4242)", FORBIDDEN),
     ];
-    // The test runs these statements without BEGIN READ WRITE. In a READ WRITE transaction they would succeed and
-    // make the move fail. `a_sequence_used_during_a_move_stops_it` covers that case.
+    // During the move, the test runs these statements without BEGIN READ WRITE. In a READ WRITE transaction they
+    // would succeed and make the move fail. `a_sequence_used_during_a_move_stops_it` covers that case.
     let sequence_writes = [
         "SELECT nextval('author_id_seq')",
         "SELECT setval('author_id_seq', 9)",

@@ -8,7 +8,7 @@ use super::fixture::small_fleet;
 use crate::migrations::fixture::Channel;
 
 const TABLES: usize = 2_000;
-/// Takes 130,000 locks, five times as many as the migration holds.
+/// Takes 130,000 locks. That is five times as many as the migration needs to create the tables.
 const TAKE_LOCKS: &str = "SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 130000) n";
 /// Returns two totals over all tables: rows that join to their parent row, and rows that contain the name Zebulon.
 const COUNTS: &str = "SELECT sum(split_part(counts, ' ', 1)::int), sum(split_part(counts, ' ', 2)::int) \

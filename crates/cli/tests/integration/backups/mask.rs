@@ -13,7 +13,7 @@ use crate::migrations::fixture::Channel;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/releases");
 const TARGET: &str = "eu-1";
-/// Substrings of the values that the rules mask.
+/// Substrings of the original patient data. The test inserts ("plants") them, and the masking rules must remove them.
 const PLANTED: [&str; 4] = ["Zebulon", "zebulon", "Quỳnh Xyzzy", "0917355501"];
 const KEY: &str = "a-key-of-the-tests-own-0123456789";
 
@@ -150,7 +150,8 @@ impl Clinic<'_> {
         self.expect("backup policy --every off", 0, &[])?;
         self.expect(&format!("schema push app {} --large-objects", self.app.folder()), 0, &[])?;
         self.app.onboard("vn", &["hue"]).await?;
-        // Change the tenant's home region. The tenant stays in its group, but its copies are created in the new region.
+        // Change the tenant's home region, so that copies of the tenant are created in `eu`. The tenant itself does
+        // not move.
         self.expect("tenant set hue --allow-region eu --region eu", 0, &[])?;
         // Insert with the application's login. PostgreSQL logs a superuser's statements, which would put the unmasked
         // values in the log.

@@ -28,7 +28,7 @@ async fn nothing_is_written_to_the_mount_point_of_an_unmounted_store() -> Result
     store.end()?;
     app.open_window("hue").await?;
 
-    // Repeat with a second store, which contains WAL but no backup yet.
+    // Repeat the check with a second store, which contains WAL but no tenant backup yet.
     let second = fleet.backup_dir("second");
     fs::create_dir(&second)?;
     app.expect(&add("second"), 0, &[])?;

@@ -43,8 +43,8 @@ async fn a_tenant_is_restored_to_the_microsecond() -> Result<()> {
     app.expect(&format!("restore vinh --time {idle} --as vinh-copy"), 0, &[])?;
     app.expect_digest("vinh-copy", &neighbours).await?;
 
-    // Recovery normally stops at the first commit after the target time. The restore must also work for the time
-    // `quiet`, after which no tenant has committed anything.
+    // Recovery normally stops at the first commit after the target time. No tenant commits anything after the time
+    // `quiet`, but a restore to that time must still work.
     let database = app.database("hue")?;
     let unlogged = format!("SET ROLE {database}_ddl; CREATE UNLOGGED TABLE ward.draft (id serial)");
     app.as_superuser(&database, &unlogged).await?;
@@ -138,7 +138,7 @@ impl Hospitals<'_> {
         self.list(slug).await?.summary.and_then(|summary| summary.window).context("no window")
     }
 
-    /// Waits until the restore window includes the current time.
+    /// Waits until the restore window (the times to which the tenant can be restored) includes the current time.
     pub async fn open_window(&self, slug: &str) -> Result<v1::RestoreWindow> {
         until("a window up to the present", TIMEOUT, async || {
             let window = self.window(slug).await?;

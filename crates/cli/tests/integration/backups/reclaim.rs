@@ -1,4 +1,5 @@
-//! A registry is restored from a backup that lacks one tenant's creation and other tenants' deletion.
+//! Restores the registry from an outdated backup. After that backup was taken, one tenant was created and others were
+//! deleted. `tenant reclaim` must register the new tenant again, and the deleted tenants must stay deleted.
 
 use std::path::PathBuf;
 
@@ -17,7 +18,7 @@ async fn a_restored_server_keeps_a_newer_tenant_and_deleted_tenants_stay_deleted
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newer_tenant_is_reclaimed_from_the_archive_after_a_recovery_tenant_by_tenant() -> Result<()> {
+async fn a_newer_tenant_is_reclaimed_from_the_wal_archive_after_a_logical_recovery() -> Result<()> {
     recovers(" --logical", "the WAL archive").await
 }
 
@@ -61,7 +62,7 @@ async fn recovers(flags: &str, kept_in: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_on_a_surviving_server_is_named_and_survives_a_failed_reclaim() -> Result<()> {
+async fn an_unknown_database_raises_an_alert_and_survives_a_failed_reclaim() -> Result<()> {
     let fleet = small_fleet().regions(["vn"]).start().await?;
     let (app, recovery) = (Hospitals::new(&fleet, &[]).await?, RecoveryFixture::of(&fleet)?);
     let snapshot = save(&recovery)?;
@@ -72,14 +73,16 @@ async fn a_database_on_a_surviving_server_is_named_and_survives_a_failed_reclaim
     let command = format!("tenant reclaim {late}");
     app.eventually("alert ls", |alerts| alerts.to_string().contains(&command)).await?;
 
-    // The tenant may be in use, so its logins keep working.
+    // The restored registry does not know the tenant. An application may still be using the tenant's database, so the
+    // logins must keep working.
     let is_open = format!(
         "SELECT count(*) > 0 FROM pg_hba_file_rules, pg_roles WHERE '{late}' = ANY (database) AND type = 'hostssl' \
          AND options IS NULL AND rolname = '{late}_a' AND rolcanlogin"
     );
     ensure!(app.as_superuser("postgres", &is_open).await? == "t");
 
-    // A role with this attribute fails the checks that precede the activation.
+    // Make the first reclaim fail. A reclaim checks the tenant's roles before it activates the tenant, and refuses a
+    // role that has CREATEDB.
     let reclaim = format!("{command} late --channel app --domain late.example");
     app.as_superuser("postgres", &format!("ALTER ROLE {late}_ddl CREATEDB")).await?;
     app.expect(&format!("{reclaim} --group {GROUP}"), 8, &[])?;

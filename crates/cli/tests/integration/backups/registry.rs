@@ -1,4 +1,4 @@
-//! Checks that the registry backs itself up into a backup store, without any settings.
+//! Checks that the registry backs itself up into a backup store by default.
 
 use std::fs;
 
@@ -50,7 +50,8 @@ async fn the_registry_backs_itself_up_into_the_first_store_and_its_copy() -> Res
     app.expect("backup store ls", 0, &["vn gets the registry's backups; the newest is"])?;
     app.expect("backup store rm far", 2, &["it holds the registry's backups", "--force"])?;
 
-    // While the store is not mounted, the failure is reported, and the copy still gets backups.
+    // While the store `vn` is not mounted, `status` reports that backups to it fail. Its copy, the store `far`, still
+    // receives the registry's backups.
     let store = Unmounted::begin(&fleet, "vn")?;
     app.onboard("vn", &["hanoi"]).await?;
     app.eventually("status", |status| status.to_string().contains("cannot store backups (folder)")).await?;

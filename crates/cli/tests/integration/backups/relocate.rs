@@ -39,7 +39,8 @@ async fn a_move_loses_no_row_and_a_failed_one_changes_nothing() -> Result<()> {
     let operation = start_move(&app, "hue", TARGET).await?;
     failpoints.reached().await?;
     only_reads(&app).await.context("frozen")?;
-    // Change the copy's contents but not its row count.
+    // Change a row in the database that the move is loading on the target. The row count stays the same, but the move
+    // must still detect the difference.
     let staged = on(&fleet, TARGET, "SELECT datname FROM pg_database WHERE datname ~ '_new_'").await?;
     fleet.postgres(TARGET)?.ask(&staged, "UPDATE patient SET sex = 'male' WHERE id = 1").await?;
     failpoints.release()?;

@@ -16,7 +16,7 @@ pub async fn replaces_and_undoes(app: &Hospitals<'_>) -> Result<()> {
     let (before, neighbour) = (app.digest("hue").await?, app.digest("vinh").await?);
     app.expect("backup create hue", 0, &[])?;
     let backup = app.list("hue").await?.backups.pop().context("no backup")?;
-    // The count covers the patients, their visits, two notes and the migration's history row. One of the notes is
+    // The 203 rows are 100 patients, 100 visits, two notes and one row of migration history. One of the notes is
     // hidden by row-level security, but must still be backed up.
     ensure!((backup.rows, backup.schema_version) == (203, 1), "{backup:?}");
     app.expect("backup ls hue", 0, &[&backup.id])?;

@@ -12,7 +12,7 @@ use super::point_in_time::restore;
 use super::wal_faults::{moment, switch_wal};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() -> Result<()> {
+async fn a_reverted_host_refuses_tenant_connections_until_an_operator_resumes_the_group() -> Result<()> {
     let fleet = small_fleet().start().await?;
     fleet.add_backup_stores(7).await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
@@ -23,7 +23,7 @@ async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() 
     copy(host, Path::new(&snapshot))?;
     fleet.restore_host(GROUP)?;
 
-    // The crash alone must not close the server.
+    // The host has crashed but has not been reverted yet, so the server must still accept the tenant's connections.
     app.admit("hue", 1).await?;
     app.onboard("vn", &["vinh"]).await?;
     app.expect("secret rotate hue --leaked", 0, &[])?;
@@ -54,7 +54,8 @@ async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() 
     revert().await?;
     app.expect(&format!("group resume {GROUP} --from-here --confirm {GROUP}"), 0, &[])?;
     app.expect_digest("hue", &at_snapshot).await?;
-    // The snapshot has the password from before the rotation, and lacks the second tenant.
+    // The host's snapshot has the old password of `hue`, but `hue` must still be able to log in. The snapshot has no
+    // database for `vinh`, which must raise an alert.
     app.admit("hue", 1).await?;
     app.eventually("alert ls", |alerts| alerts.to_string().contains("TenantsNotReady")).await?;
     app.open_window("hue").await?;
@@ -65,7 +66,7 @@ async fn a_reverted_host_stays_closed_until_it_replays_its_archive_or_goes_on() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_without_its_wal_clones_itself() -> Result<()> {
+async fn a_former_primary_that_lost_its_wal_is_rebuilt_as_a_standby() -> Result<()> {
     let fleet = Fleet::builder().nodes(1).members(2).start().await?;
     let former = fleet.wait_replicated(GROUP).await?;
     fleet.lose_host(former.name())?;

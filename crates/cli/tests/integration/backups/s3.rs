@@ -1,4 +1,4 @@
-//! Tests backups to an S3 bucket, against SeaweedFS and against a test server that injects faults.
+//! Tests backups to an S3 bucket. The S3 server is either SeaweedFS or a mock that injects faults.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use super::fixture::{Hospitals, small_fleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_shows_what_can_be_restored_and_a_deletion_loses_nothing() -> Result<()> {
+async fn unrestorable_backups_are_reported_and_a_deleted_tenant_can_be_restored() -> Result<()> {
     let fleet = small_fleet().start().await?;
     let app = Hospitals::new(&fleet, &["hue"]).await?;
     fleet.add_backup_stores(7).await?;

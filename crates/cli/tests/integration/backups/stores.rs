@@ -56,8 +56,8 @@ async fn refuses_what_cannot_work(app: &Hospitals<'_>, first: &Path) -> Result<(
         (format!("{} --copy-of vn", app.file("alias")), "the same place as store vn"),
         (format!("s3://backups/vn {}", bucket_flags(app, &careless)?), "ignores conditional writes"),
         (format!("s3://with.dots/vn {flags}"), "repo1-s3-bucket"),
-        // This case fails whether or not the agent runs as root. As root, the agent can write to the folder, but
-        // PostgreSQL's user cannot enter it. As any other user, the agent itself cannot write.
+        // This folder is refused whether or not the agent runs as root. As root, the agent can write to the folder,
+        // but PostgreSQL's user cannot enter it. As any other user, the agent itself cannot write.
         (folder(app, "closed", 0o500)?.display().to_string(), "Permission denied"),
     ];
     for (store, why) in cases {

@@ -12,8 +12,8 @@ const TARGET: &str = "eu-1";
 const UPGRADE: &str = "group upgrade vn-1 --to eu-1";
 
 /// Creates tables that are affected by changes after PostgreSQL 15. Version 16 made `system_user` a reserved word, and
-/// version 17 made partitions inherit identity columns. One table also has `regclass` and `regconfig` values, which a
-/// dump quotes.
+/// version 17 made partitions inherit identity columns. One table also has `regclass` and `regconfig` values, because
+/// `pg_dump --quote-all-identifiers` changes their text by adding quotes.
 const CHANGED_SINCE_15: &str = "CREATE TABLE account (\"system_user\" boolean CHECK (\"system_user\"), t regclass, c regconfig); \
     INSERT INTO account VALUES (true, 'patient', 'english'); \
     CREATE TABLE event (id bigint GENERATED ALWAYS AS IDENTITY, day int) PARTITION BY RANGE (day); \

@@ -87,8 +87,8 @@ async fn promotions_while_the_store_is_down_leave_no_gap() -> Result<()> {
     let window = app.open_window("hue").await?;
     ensure!(window.ranges.len() == 1 && window.ranges[0].start_time == start, "{window:?}");
 
-    // Remove a timeline's history file, to imitate an archive from release 0.2. In that release, the file was never
-    // archived if the store was unreachable for as long as that timeline lasted.
+    // Remove a timeline's history file, to imitate an archive from release 0.2. That release did not archive a
+    // history file if the store was unreachable from the start of the timeline to its end.
     let files = files_below(&repository(&fleet)?)?;
     let history = files.iter().find(|file| file.ends_with("00000002.history"));
     fs::remove_file(history.context("the second timeline has no history file")?)?;
@@ -274,8 +274,8 @@ async fn on_a_small_disk_a_failing_archive_is_reported_before_wal_is_dropped() -
     }
     let began = std::time::Instant::now();
     alert(&app, "WalArchiveStalled").await?;
-    // The alert fires when WAL piles up. It also fires when a marker commit (`wal::Mark`) is not archived in time,
-    // but that takes 50 s. An alert within 30 s must therefore come from the WAL backlog.
+    // The alert has two causes: unarchived WAL piles up, or a marker commit (`wal::Mark`) is not archived in time.
+    // The second cause takes 50 s to trigger the alert, so an alert within 30 s must come from the unarchived WAL.
     ensure!(began.elapsed().as_secs() < 30, "{:?}", began.elapsed());
     let status = fleet.postgres(GROUP)?.data_dir().join("pg_wal/archive_status");
     ensure!(status.join(format!("{first}.ready")).exists());

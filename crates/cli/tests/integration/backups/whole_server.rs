@@ -22,7 +22,7 @@ const TICKET: &str = "SELECT nextval('public.ticket')";
 pub const PATIENTS: &str = "SELECT count(*) FROM patient";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
+async fn a_lost_server_is_restored_to_a_point_in_time() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let app = Hospitals::new(&fleet, &[]).await?;
     fleet.add_backup_stores(7).await?;
@@ -102,7 +102,7 @@ async fn a_lost_server_is_restored_as_it_was_at_a_time() -> Result<()> {
     app.onboard("eu", &["late"]).await?;
     app.expect("isolation scan --all", 0, &[])?;
     // The group was recovered to `time`, but its old archive also covers `later`. A restore to `later` must work,
-    // even though the lost group sent its last report before `later`.
+    // even though the lost group sent its last report to the registry before `later`.
     app.expect(&format!("restore hue --time {later} --as hue-later"), 0, &[])?;
     app.expect_digest("hue-later", &wiped).await?;
     app.open_window("hue").await?;

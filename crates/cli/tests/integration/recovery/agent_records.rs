@@ -30,7 +30,8 @@ async fn changes_after_a_snapshot_are_recovered_from_the_agents_records() -> Res
     let seen = recovery::newest_revision(&fleet).await?;
     let folder = ashes.dir().join("told");
     std::fs::create_dir(&folder)?;
-    // The deletion is the last change, so the export is complete once it contains the deletion's record.
+    // Deleting the tenant `leaving` was the last change, so the export is complete once it has a record of that
+    // deletion.
     let exported = until("the agent to store all records", TIMEOUT, async || {
         let export = export(&fleet, &folder)?;
         let mut all = export.records.iter().filter_map(|signed| read(signed).ok());

@@ -22,8 +22,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Release {
     commit: &'static str,
-    /// A Unix time just after the release's fleet stopped. The archive's certificates were valid at that time.
-    /// If `None`, the time is in the archive's file `stopped-at`.
+    /// A Unix time just after the archive was recorded. The tests set a fake clock to this time, so that the archive's
+    /// certificates are valid. If `None`, the time is read from the archive's file `stopped-at`.
     stopped_at: Option<i64>,
 }
 
@@ -241,8 +241,8 @@ impl ReleaseData {
         let mut command = self.command(&registry_program()?);
         let node = Process(command.args(["--config", "registry.toml"]).spawn()?);
         until("the node to serve at the newest version", TIMEOUT, async || {
-            // Read the version from a snapshot. `cluster status` would dial the address that the node had in the
-            // release's fleet.
+            // Read the version from a snapshot. `cluster status` would not work, because it connects to the address
+            // that the node had when the archive was recorded.
             self.ask("cluster snapshot save new.snapshot")?;
             let report = self.reeve("cluster snapshot verify new.snapshot --root-key root.key")?;
             fs::remove_file(self.dir.path().join("new.snapshot"))?;

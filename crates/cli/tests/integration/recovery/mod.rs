@@ -1,4 +1,4 @@
-//! Tests of restoring the registry and of opening data from the last release.
+//! Tests of restoring the registry and of opening data from earlier releases.
 
 pub(crate) mod agent_records;
 pub(crate) mod last_release;

@@ -16,7 +16,8 @@ use tokio::net::TcpListener;
 
 use super::last_release::{RELEASE_0_2, RELEASE_0_3, Release, ReleaseData, TIMEOUT};
 
-/// Receives events at the address that `scripts/record-release.sh` used.
+/// An HTTP server that receives events. It must listen on the address that `scripts/record-release.sh` configured when
+/// it recorded the release's test data.
 #[derive(Clone, Default)]
 pub(super) struct Sink(Arc<Mutex<Vec<String>>>);
 
@@ -52,7 +53,7 @@ async fn a_node_keeps_its_keys_policies_streams_and_events() -> Result<()> {
     check_keys_policies_streams_and_events(&stored, &sink).await
 }
 
-/// Checks that a running node has the data that every archive from release 0.2 onwards contains.
+/// Checks that a running node has kept the data that is common to the test archives of release 0.2 and later.
 pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData, sink: &Sink) -> Result<()> {
     for (listing, expected) in [
         ("group config get vn-1", "8MB"),
@@ -65,7 +66,7 @@ pub(super) async fn check_keys_policies_streams_and_events(stored: &ReleaseData,
         let shown = stored.ask(listing)?.to_string();
         ensure!(shown.contains(expected), "{listing}: {shown}");
     }
-    // Renewal needs the root CA's key, so it shows that the key ring can still decrypt that key.
+    // `ca renew` needs the root CA's key. Its success shows that the key ring can still decrypt that key.
     stored.ask("ca renew")?;
 
     stored.ask("webhook replay billing --since 2020-01-01T00:00:00Z")?;
@@ -98,7 +99,7 @@ fn read_stores(release: &Release, cluster_version: u32, tenants: u32) -> Result<
     }
     stored.reeve("audit verify store --public-key audit.pub --checkpoint audit.checkpoint")?;
 
-    // The first backup predates the replacement of the tenant's backup key.
+    // The tenant's backup key was replaced after the first backup was taken.
     for (name, rows) in [("first", 100), ("last", 170)] {
         let backup = stored.read(&format!("{name}-backup.json"))?;
         let id = backup.split('"').find(|word| word.starts_with("b_"));

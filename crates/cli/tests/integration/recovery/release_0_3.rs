@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::last_release::{Process, RELEASE_0_3, ReleaseData};
 use super::release_0_2::{Sink, check_keys_policies_streams_and_events};
 
-/// The programs of the PostgreSQL version that wrote the external server's data directory.
+/// PostgreSQL 15 wrote the external server's data directory, so the test must use that version.
 const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -59,8 +59,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     );
 
     let first = ashes.start_restored(&made)?;
-    // A watcher resumes from a revision that is newer than the snapshot. It may have seen changes that the restore
-    // lost, so it must list the tenants again.
+    // Resume a watch from a revision that is newer than the snapshot. Such a watcher may have seen changes that the
+    // restore lost, so it must get a `Compacted` event, which makes it list the tenants again.
     let output = recovery::resumed(&fleet, watched).await?;
     ensure!(
         matches!(&output, Event::Compacted(from) if from.oldest_revision > seen),
@@ -71,8 +71,8 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
     for (slug, _) in &before {
         ensure!(listed.contains(slug), "{slug} is missing in {listed:?}");
     }
-    // Agents, services and the old admin reconnect by themselves, because they already know the restored node's
-    // address.
+    // The restored node reuses a lost node's API address, so agents, services and the old admin reconnect by
+    // themselves.
     recovery::present(&fleet, &before).await?;
     let operation =
         tenants::create(fleet.api(), tenants::order("born-after", "born-after.example", "vn", "ehr"));
@@ -83,7 +83,7 @@ async fn a_registry_that_lost_every_node_comes_back_from_a_snapshot() -> Result<
         ensure!(recovery::resolved_at(&fleet, domain).await? > seen, "{slug} resolved at an old revision");
     }
 
-    // The audit log continues its existing hash chains.
+    // The restore must not break the audit log's hash chains.
     let export = ashes.dir().join("audit.jsonl");
     reeve(&ashes, "audit export", &[&export])?;
     reeve(&ashes, "audit verify", &[&export])?;

@@ -113,7 +113,7 @@ async fn recovery_applies_uncommitted_entries() {
 /// A node refuses to start on a log that has lost entries. Recovery accepts such a log, since it may be the only copy
 /// left.
 #[tokio::test]
-async fn recovery_reports_the_missing_range_of_a_log_that_ends_before_its_watermark() {
+async fn recovery_reports_which_flushed_entries_are_missing_from_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
@@ -148,10 +148,10 @@ async fn recovery_reports_the_missing_range_of_a_log_that_ends_before_its_waterm
     assert_eq!(read().1, None);
 }
 
-/// If the watermark is damaged, recovery cannot tell whether entries are missing. It accepts the log anyway, since the
-/// log may be the only copy left.
+/// The watermark in `durable.json` records how far the log was flushed. If that file is damaged, recovery cannot tell
+/// whether entries are missing. Recovery accepts the log anyway, since the log may be the only copy left.
 #[tokio::test]
-async fn a_log_whose_durable_mark_is_damaged_is_read_to_its_end() {
+async fn a_log_whose_watermark_is_damaged_is_read_to_its_end() {
     let folder = tempfile::tempdir().unwrap();
     let sealer = EnvelopeKey::new(&[1; 32]);
     let open = || LogStore::open(folder.path(), sealer.clone(), Fatal::new(|_| {}));
@@ -233,8 +233,8 @@ async fn a_damaged_log_truncated_by_hand_is_read_up_to_the_truncation() {
     assert_eq!(missing, lacks(from..=200));
 }
 
-/// A node stops if its directory was rolled back. If this happens to every node, recovery has no choice but to use a
-/// rolled-back directory.
+/// A node stops if its directory was rolled back to an older copy. If this happens to every node, recovery has no
+/// choice but to use a rolled-back directory.
 #[test]
 fn recovery_accepts_a_rolled_back_directory_but_not_a_diverged_one() {
     let folder = tempfile::tempdir().unwrap();

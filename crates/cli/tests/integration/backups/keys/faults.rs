@@ -211,15 +211,15 @@ async fn the_recovery_key_restores_a_cluster_after_its_node_and_kms_are_lost() -
     app.expect(&format!("{recover} {}", flags(&ring, "without-kms")?), 1, &["cannot be reached"])?;
     app.expect(&format!("{recover} {}", flags(&recovery, "survivor")?), 0, &[])?;
     app.expect(&restore_server(&archives[0], &recovery), 0, &[])?;
-    // The restore needs both old and new keys. The snapshot was saved before the first key change, and the agent's
-    // records were exported after the last key change.
+    // The restore needs the old keys for the snapshot, which was saved before the first key change. It needs the new
+    // keys for the agent's records, which were exported after the last key change.
     let restore = format!("cluster snapshot restore {old_snapshot} --records {records}");
     app.expect(&format!("{restore} {}", flags(&safe, "with-old-key")?), 1, &["or the recovery key"])?;
     let made = app.admin.json(&format!("{restore} {}", flags(&recovery, "restored")?), 0)?;
     let restored = ashes.start_restored(&made)?;
     ensure!(password(&fleet, &late).await? == expected);
     app.eventually("key ls", |listed| {
-        // KMS is gone, so the node needs the recovery key.
+        // KMS is gone, so `key ls` must warn that the node cannot start without the recovery key.
         let is_kept = listed["warnings"].to_string().contains("cannot start without it");
         is_complete(listed) && is_kept && listed["key_files"][0].is_null()
     })

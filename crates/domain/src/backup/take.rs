@@ -14,8 +14,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 
-/// The maximum number of failed backups per tenant that are recorded for cleanup. A few are enough. When many backups
-/// fail in a row, the cause is a store that is down, so those backups leave no objects to clean up.
+/// The maximum number of failed backups per tenant that are recorded for cleanup. A few are enough: when many backups
+/// fail in a row, the store is usually down, and those backups leave no objects to clean up.
 const INCOMPLETE_MAX: usize = 4;
 
 /// Starts a backup.

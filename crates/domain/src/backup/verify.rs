@@ -64,8 +64,8 @@ impl Drill {
 }
 
 pub(super) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> Result<Change, Refusal> {
-    // If the request names no backup and a backup's key was missing, check that backup again. Someone may have put
-    // the key back.
+    // If the request does not specify a backup, prefer a backup whose encryption key was missing earlier. Someone may
+    // have put the key back.
     let without_key = state.backups.get(&order.tenant).and_then(|catalog| catalog.without_key());
     let id = order.backup.as_ref().or(without_key.map(|backup| &backup.at.id));
     let backup = super::find(state, &order.tenant, id)?.at.clone();
@@ -94,7 +94,7 @@ impl Workflow for Verify {
     }
 }
 
-/// Records what an ended operation found out about a backup. An operation that loads the backup counts as a drill.
+/// Records a backup's condition after an operation has ended. An operation that loads the backup counts as a drill.
 pub(super) fn record(state: &mut State, at: Stamp, operation: &Operation, backup: &BackupRef, passed: bool) {
     let load = operation.step(Goal::LoadDatabase);
     let took_ms = load.and_then(|step| Some(step.ended?.millis_since(step.started?)));

@@ -1,7 +1,7 @@
 //! Names an agent after its host.
 //!
-//! An admin chooses an agent's name in the join token, and the agent cannot change that name. So the name can tell the
-//! registry that the admin meant the agent to run on a host that a node also uses.
+//! An admin sets an agent's name in the join token, and the agent cannot change that name. If an agent is named after
+//! the host of a registry node, the registry can therefore trust that the admin meant both to run on that host.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ pub fn of_host(host: &str) -> Option<Name> {
     Name::parse(&name).ok()
 }
 
-/// A name such as `vn-2-on-db1`, for a host whose own name a former agent may still have.
+/// A name such as `vn-2-on-db1`. Use this form if a former agent may still be registered under the plain host name.
 pub fn of_group_on_host(group: &str, host: &str) -> Option<Name> {
     Name::parse(&format!("{group}-on-{}", of_host(host)?)).ok()
 }

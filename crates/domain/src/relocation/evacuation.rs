@@ -102,7 +102,8 @@ pub struct Evacuation {
     /// registry was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<Listing>,
-    /// The operation that lists the archive, if no tenant's recovery has made the listing.
+    /// A separate operation that lists the databases in the archive. It runs only if no tenant's recovery has listed
+    /// them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing_operation: Option<OperationId>,
 }
@@ -367,7 +368,7 @@ fn remove_from_state(state: &mut State, group: &Name) -> Result<Evacuation, Refu
     Ok(evacuation)
 }
 
-/// The status of a tenant whose recovery has failed because the tenant had been deleted.
+/// Returns `Progress::Deleted` if the tenant's recovery failed because the tenant had been deleted.
 fn as_deleted(state: &State, tenant: &TenantId, outcome: &Progress) -> Option<Progress> {
     let Progress::Failed { is_undone: true, reason, .. } = outcome else {
         return None;
@@ -417,7 +418,8 @@ impl Entry {
         }
     }
 
-    /// The archive of an earlier group, if the tenant's last operation has read another archive.
+    /// The next WAL archive to try for this tenant: the archive of one of its former groups. `None` if the tenant's
+    /// last operation read that same archive, or read no archive.
     fn next_archive(&self, state: &State) -> Option<ArchiveRef> {
         let operation = state.operations.get(self.operation.as_ref()?)?;
         let Some(Task::Restore(restore)) = operation.task.as_deref() else {
@@ -453,7 +455,7 @@ impl Evacuation {
         self.server.as_ref().is_some_and(|server| server.data_time.is_none())
     }
 
-    /// The group that takes the tenants of a lost or an upgraded group.
+    /// The group that receives the tenants in a recovery or an upgrade.
     pub fn target(&self) -> Option<&Name> {
         match &self.plan {
             Plan::Drain { .. } => None,
@@ -512,8 +514,8 @@ impl Evacuation {
     }
 
     /// The outcome of a tenant's operation, if the entry is still marked as running but the operation has ended. A
-    /// stuck operation counts as ended. The exception is the operation that restores the whole server, because the
-    /// other tenants depend on it.
+    /// stuck operation counts as ended, unless it is the operation that restores the whole server. The other tenants
+    /// depend on that operation.
     fn outcome(&self, state: &State, entry: &Entry) -> Option<Progress> {
         let id = entry.operation.as_ref().filter(|_| entry.progress == Progress::Running)?;
         let failed = |is_undone, reason: &str, detail: &str| Progress::Failed {

@@ -29,7 +29,8 @@ pub struct ListArchive {
     pub micros: Option<i64>,
 }
 
-/// The listing that a recovery must still start. A recovery makes one attempt.
+/// Returns the inputs of the listing if the recovery still needs to start this operation. A recovery starts the
+/// operation at most once.
 pub(super) fn wanted(state: &State, lost: &Name, evacuation: &Evacuation) -> Option<ListArchive> {
     let Plan::Recover(recovery) = &evacuation.plan else {
         return None;
@@ -42,8 +43,8 @@ pub(super) fn wanted(state: &State, lost: &Name, evacuation: &Evacuation) -> Opt
     if !is_wanted {
         return None;
     }
-    // The replay puts the data of unknown tenants on the target's host. The only region that those tenants are known
-    // to allow is the lost group's region.
+    // Replaying the archive puts the data of unknown tenants on the target's host. The registry does not know which
+    // regions those tenants allow, so the target must be in the lost group's region.
     let (origin, target) = (state.groups.get(lost)?, state.groups.get(&recovery.to)?);
     let needs_encryption = encryption::is_required_of(state, origin);
     if origin.region != target.region || encryption::obstacle(state, target, needs_encryption).is_some() {
@@ -82,7 +83,7 @@ pub(super) fn advance(
         steps: vec![(Goal::ListArchive, Executor::PrimaryOf(evacuation.target()?.clone()))],
         turn: take::scheduling(false),
     };
-    // After a refusal the recovery ends without a listing, and its report says "not checked".
+    // If the operation is refused, the recovery ends without a listing, and its report says "not checked".
     let change = task::start(state, at, &evacuation.actor, new).ok()?;
     evacuation.listing_operation = Some(id);
     Some(change)

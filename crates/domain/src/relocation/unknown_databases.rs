@@ -29,7 +29,7 @@ pub const LISTED_MAX: usize = 20_000;
 /// from a WAL archive, so without this limit the alert about an unwanted database would never end.
 const ALERT_MS: u64 = 30 * DAY_MS;
 
-/// What an agent found on the server that it replayed from a WAL archive.
+/// The tenant databases that an agent found after it replayed a WAL archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listed {
@@ -47,7 +47,8 @@ pub struct Listed {
 pub struct Listing {
     /// The `Recovery::micros` for which the archive was listed.
     pub micros: Option<i64>,
-    /// Each unknown database, and the group whose server keeps it. `None`: the database is only in the archive.
+    /// Maps each unknown database to the group whose server has it, or to `None` if the database is only in the
+    /// archive.
     pub unknown: BTreeMap<TenantId, Option<Name>>,
     /// The registry's tenants that the archive shows as deleted.
     pub dropped: BTreeSet<TenantId>,
@@ -72,11 +73,12 @@ pub(crate) fn needs_listing(state: &State, lost: &Name) -> bool {
     are_sought(state) && evacuation::open(state, lost).is_some_and(|recovery| !is_listed(recovery))
 }
 
-/// Whether the registry knows what became of a tenant's database on a lost group: the tenant is recovered from that
-/// group, has moved, or was deleted.
+/// Whether the registry can account for a tenant's database on a lost group. It can if the tenant is being recovered
+/// from that group, is waiting to be recovered, has moved, or was deleted.
 ///
-/// `end` is the end of the group's archive. If a tenant left the group earlier and still has a database in the archive,
-/// the tenant has probably moved back after the registry's backup. That database is therefore unknown.
+/// `end` is the time at which the group's archive ends. If a tenant left the group before `end` but still has a
+/// database at `end`, the tenant probably moved back after the registry's backup. That database therefore counts as
+/// unknown.
 fn is_known(state: &State, lost: &Name, id: &TenantId, end: Stamp) -> bool {
     let is_to_be_recovered = |tenant: &Tenant| {
         tenant.placement.group == *lost && (tenant.has_database() || onboarding::is_unresolved(state, tenant))
@@ -140,7 +142,7 @@ pub(crate) fn record(state: &mut State, lost: &Name, listed: &Listed) {
     }
 }
 
-/// Records that the recovery's target runs the restored server, and so keeps the unknown databases.
+/// Records that the unknown databases are on the recovery's target group, because that group runs the restored server.
 pub(super) fn mark_kept(evacuation: &mut Evacuation) {
     let target = evacuation.target().cloned();
     for kept_on in evacuation.listing.iter_mut().flat_map(|listing| listing.unknown.values_mut()) {
@@ -225,7 +227,7 @@ pub fn tenant_in_use<'a>(state: &'a State, id: &TenantId) -> Option<&'a Tenant> 
     state.tenant(id).ok().filter(|tenant| tenant.has_database() && is_open(tenant))
 }
 
-/// Whether the registry has no use for a database of this tenant on this group's server.
+/// Whether a database of this tenant would count as unknown if it were found on this group's server.
 pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
     let is_placed = state.tenant(id).is_ok_and(|tenant| tenant.placement.group == *group);
     state.was_restored()
@@ -234,8 +236,9 @@ pub fn is_unknown_on(state: &State, group: &Name, id: &TenantId) -> bool {
         && !move_tenant::involves(state, id, group)
 }
 
-/// Whether a retired group's unknown database needs no alert on that group. The group's agent is gone and cannot close
-/// its findings, so the group's recovery decides.
+/// Whether an unknown database can be left out of the alert for a retired group (a lost group whose recovery is
+/// complete). That group's agent is gone and cannot close its findings, so this function checks the recovery's listing
+/// instead.
 fn is_settled(state: &State, group: &Name, id: &TenantId, now: Stamp) -> bool {
     let recovery = state.evacuations.get(group).filter(|_| evacuation::is_retired(state, group));
     recovery.is_some_and(|recovery| {

@@ -7,8 +7,9 @@
 //! Undoing a reclaim never drops the database that was found. It does not record the tenant as deleted either, because
 //! agents would then remove the database.
 //!
-//! The registry may know the tenant, but on a lost group that the tenant left after the registry's backup. A reclaim
-//! then recovers that tenant from the database that was found, and keeps the tenant's record.
+//! A registry that was restored from a backup may know the tenant but list it on the wrong group: the tenant moved
+//! after the backup was taken. If the listed group is lost, a reclaim recovers the tenant from the database that was
+//! found, and keeps the tenant's record.
 
 use serde::{Deserialize, Serialize};
 
@@ -117,10 +118,11 @@ fn find_source(
     Source::archive(state, tenant, archive, recovery.micros, operation)
 }
 
-/// The tenant with this id, if its database was found on `group` while the tenant waits on another, lost group.
+/// Returns the tenant with this id if its database was found on `group`, but the registry lists the tenant on another
+/// group that is lost.
 ///
-/// The recovery of that lost group must have the same `target`. A reclaim needs fewer rights than a recovery, so a
-/// reclaim must not take the tenant anywhere else.
+/// The lost group's recovery must also move its tenants to `target`. A reclaim needs fewer permissions than a
+/// recovery, so it must not be able to move the tenant to any other group.
 fn moved_tenant<'a>(state: &'a State, id: &TenantId, group: &Name, target: &Name) -> Option<&'a Tenant> {
     let tenant = state.tenant(id).ok().filter(|tenant| tenant.has_database())?;
     let lost = &tenant.placement.group;
@@ -167,7 +169,8 @@ fn forget(state: &mut State, at: Stamp, id: &TenantId) {
 }
 
 fn check_not_deleted(state: &State, id: &TenantId) -> Result<(), Refusal> {
-    // A restored registry has no record of a later erasure, but a recovery may have found the erasure's marker.
+    // A registry that was restored from a backup has no record of erasures after that backup. However, an attempt to
+    // recover the tenant may have found the marker that an erasure leaves.
     let is_marked = || state.operations.values().any(|o| o.tenant == *id && o.reason == marker::ERASED);
     let is_deleted = state.tombstones.contains_key(id);
     let (status, next) = if erase::is_erased(state, id) || (is_deleted && is_marked()) {
@@ -240,7 +243,8 @@ fn replace_unfinished(state: &mut State, at: Stamp, id: &TenantId) -> Result<(),
             return Err(tenant.wrong_state(&next));
         }
     }
-    // A reclaim that was undone may have left a backup of the database that it found.
+    // An abandoned tenant counts as new even if it has a backup, because a reclaim that was undone may have left that
+    // backup.
     let is_abandoned = tenant.status == Status::Provisioning && tenant.operation.is_none();
     let is_stopped = tenant.operation.is_none() || state.group(&tenant.placement.group)?.fenced;
     let is_new = matches!(tenant.status, Status::Provisioning | Status::Failed)

@@ -12,9 +12,9 @@ use crate::machine::state::State;
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// The most former groups that are recorded for one tenant.
+/// The maximum number of former groups that are recorded for one tenant.
 const DEPARTURES_MAX: usize = 8;
-/// The most ranges that a refusal names.
+/// The maximum number of ranges that a refusal lists.
 const NAMED_MAX: usize = 4;
 
 /// A tenant has left a group.
@@ -221,7 +221,8 @@ pub(crate) fn last_part<'a>(state: &'a State, tenant: &TenantId, now: Stamp) -> 
     // Without this check, the archive of a former group would be mistaken for the tenant's latest data.
     check_archived(state, tenant)?;
     match including_former(state, tenant, now).pop() {
-        // Refuse a damaged part, unless it is open. The primary is about to take a new base backup for an open part.
+        // Refuse a damaged part, unless it is still growing. In that case, the primary is about to take a new base
+        // backup.
         Some(part) if part.is_damaged && !part.is_open => {
             part_at(state, tenant, part.range.until.0 as i64 * 1_000, now)
         }
@@ -244,8 +245,9 @@ pub(crate) fn archive_to_end(state: &State, tenant: &Tenant, group: &Name) -> Op
     archive_since(state, tenant, group, arrival(state, &tenant.id).unwrap_or(tenant.created))
 }
 
-/// The archive of a lost group that the tenant was on before. A recovery uses this archive if no archive of the
-/// tenant's present group holds the tenant, for example because that group was lost before its first base backup.
+/// The archive of one of the tenant's former groups, if that group is lost. A recovery uses this archive if the tenant
+/// is in no archive of its present group. That happens, for example, when the present group was lost before its first
+/// base backup.
 ///
 /// `None` if the tenant's last backup is newer, or if a restore has since replaced the data that the archive holds.
 pub(crate) fn earlier_archive(state: &State, tenant: &Tenant) -> Option<ArchiveRef> {

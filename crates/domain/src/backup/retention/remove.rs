@@ -64,8 +64,8 @@ fn check<'a>(state: &'a State, order: &Start) -> Result<&'a Backup, Refusal> {
     Err(Refusal::WrongState { tenant: slug.to_string(), state: status.unwrap_or("deleted").to_owned(), next })
 }
 
-/// Chooses the group whose primary deletes the backup's objects: a group in the store's region, or else the tenant's
-/// own group.
+/// Chooses the group whose primary deletes the backup's objects: a group in the store's region, or else the group that
+/// the tenant is on.
 fn group(state: &State, tenant: &TenantId, backup: &Backup) -> Result<Name, Refusal> {
     let region = &store::get(state, &backup.at.store)?.region;
     let own = state.tenants.get(tenant).map(|tenant| &tenant.placement.group);

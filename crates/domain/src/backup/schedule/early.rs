@@ -23,7 +23,7 @@ const FIRST_BACKUP_MS: u64 = 2 * 60_000;
 const SETTLED_MS: u64 = 5 * 60_000;
 /// The maximum number of first backups that run at once in one region.
 const FIRST_PER_REGION: usize = 8;
-/// Replaces `FIRST_PER_REGION` for a tenant that was created before its store was added. The limit is lower because
+/// Replaces `FIRST_PER_REGION` for tenants that were created before their store was added. The limit is lower because
 /// such tenants may be large, and their backups must leave capacity for new tenants.
 const OLDER_PER_REGION: usize = 4;
 

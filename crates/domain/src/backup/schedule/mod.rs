@@ -62,7 +62,7 @@ pub fn next_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
 /// its id. A slot is skipped if it comes too soon (within 1/24 of the interval) after the tenant's last backup or
 /// creation.
 ///
-/// After a restore, a backup is due at once, because the last backup holds the database that the restore replaced.
+/// After a restore, a backup is due at once, because the last backup is of the old database that the restore replaced.
 fn next_regular_backup(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let (since, every_ms) = unprotected_since(state, tenant)?;
     if let Some(replaced) = state.backups.get(&tenant.id).and_then(|catalog| catalog.replaced) {
@@ -166,7 +166,7 @@ pub(super) struct Round<'a> {
     usable: BTreeMap<&'a Name, &'a Group>,
     /// Groups on which a backup would be refused.
     without_dumps: BTreeSet<&'a Name>,
-    /// Tenants for which an operation is using the database, or is waiting to use it.
+    /// Tenants whose database an operation is using or waiting to use.
     pub busy: BTreeSet<TenantId>,
     /// Tenants that are being moved online. Backups and expiry may run during the move, but drills may not.
     pub moving: BTreeSet<TenantId>,

@@ -17,8 +17,8 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it can check and copy stores.
 pub const CAPABILITY: &str = "sync_stores";
-/// How long the registry waits for the members' answers. An agent waits less than this for the store, so it has time
-/// to report an unresponsive store as a failure.
+/// How long the registry waits for the members' answers. An agent uses a shorter timeout for the store, so the agent
+/// still has time to report an unresponsive store as a failure.
 pub const TIMEOUT_MS: u64 = 90_000;
 /// Within this time a new leader receives a heartbeat from every running agent.
 const HEARTBEAT_GRACE_MS: u64 = 10_000;

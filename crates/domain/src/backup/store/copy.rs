@@ -32,7 +32,8 @@ const REFRESH_MS: u64 = 4 * 60_000;
 pub struct StoreCopy {
     /// The original store.
     pub of: Name,
-    /// Whether an agent has ever written to the copy. If so, an empty folder means that the copy is not mounted.
+    /// Whether an agent has ever written to the copy. After that, an empty folder means that the copy's filesystem is
+    /// not mounted.
     pub is_started: bool,
     /// For each archive's folder, the time up to which the copy matches the original.
     pub archives: BTreeMap<String, Stamp>,
@@ -198,8 +199,8 @@ pub(crate) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Cha
             let has_lost = share.backups().any(|(_, b)| b.copied && lost.contains(&b.at.id));
             let done = share.backups().filter(|(_, b)| copied.contains(&b.at.id));
             let done: Vec<_> = done.map(|(tenant, b)| (tenant.clone(), b.at.clone())).collect();
-            // If the copy has lost one backup, it may have lost others, so mark all of them as not copied. Agents will
-            // skip the backups that are still in the copy.
+            // If the copy has lost one backup, it may have lost others, so mark every backup as not copied. Agents
+            // will skip the backups that are still in the copy.
             if has_lost {
                 forget_copied(state, &progress.of);
                 progress.archives.clear();

@@ -15,9 +15,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The most base backups that are recorded for one archive. The longest retention keeps about 375.
+/// The maximum number of base backups that are recorded for one archive. The longest retention keeps about 375.
 pub const BASES_MAX: usize = 512;
-/// An agent announces this if it answers a [`Request`].
+/// The capability that an agent reports if it can handle a [`Request`].
 pub const CAPABILITY: &str = "base_backup_requests";
 
 /// What the registry knows about one archive's base backups.
@@ -28,7 +28,8 @@ pub struct Bases {
     pub list: Vec<Base>,
     /// The labels of the base backups that a restore or a verification could not read.
     pub damaged: BTreeSet<String>,
-    /// The newest label that was known when damage was last found. Only a later full backup replaces the damaged ones.
+    /// The newest label that was known when damage was last found. Only a full backup with a later label counts as a
+    /// replacement for the damaged backups.
     pub newest_at_damage: String,
     /// The WAL segments that the last complete verification found damaged. The primary reports each one as a gap.
     pub damaged_segments: BTreeSet<String>,
@@ -49,7 +50,8 @@ pub struct Base {
     pub verified: Option<Stamp>,
 }
 
-/// The requests for one kind of job. Requests are numbered from 1, and one run answers all earlier requests too.
+/// The requests for one kind of job. Requests are numbered from 1. A job that answers one request also answers all
+/// earlier requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Requests {
@@ -82,7 +84,7 @@ pub struct Request {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Report {
-    /// `None` keeps the known list.
+    /// The archive's base backups. `None` leaves the registry's list unchanged.
     pub listed: Option<Vec<Base>>,
     /// The base backups that a restore could not read.
     pub damaged: Vec<String>,
@@ -122,7 +124,7 @@ impl Base {
 }
 
 impl Requests {
-    /// The number of the newest request, unless that request is answered.
+    /// The number of the newest request, or `None` if that request has been answered.
     pub fn pending(&self) -> Option<u64> {
         (self.requested > self.answered).then_some(self.requested)
     }
@@ -138,7 +140,7 @@ impl Requests {
 }
 
 impl Report {
-    /// Whether the report holds only what a restore can find out.
+    /// Whether the report could come from a restore: it has no list of base backups and no job outcomes.
     pub(super) fn is_from_restore(&self) -> bool {
         self.listed.is_none() && self.created.is_none() && self.verified.is_none()
     }
@@ -158,8 +160,10 @@ impl Bases {
         !self.damaged.is_empty() && !self.intact_fulls().any(|base| base.label > self.newest_at_damage)
     }
 
-    /// Whether expiry must wait. pgBackRest keeps the newest full backup from before the window, even a damaged one,
-    /// and deletes the older ones. So expiry waits while a damaged full backup could displace an intact older one.
+    /// Whether the deletion of expired base backups must wait.
+    ///
+    /// Of the full backups that are older than `keep_days`, pgBackRest keeps only the newest, even if it is damaged.
+    /// The deletion therefore waits while pgBackRest might keep a damaged backup and delete an older, intact one.
     pub fn holds_expiry(&self, keep_days: u32, now: Stamp) -> bool {
         let is_before_window = |base: &&Base| now.millis_since(base.finished) > u64::from(keep_days) * DAY_MS;
         let needed = self.intact_fulls().filter(is_before_window).last().or(self.intact_fulls().next());
@@ -169,8 +173,8 @@ impl Bases {
         })
     }
 
-    /// The time from which a range of unbroken WAL has an intact base backup. `None` if all of the range's base backups
-    /// are damaged.
+    /// The earliest time in a range of unbroken WAL that can be restored from an intact base backup. `None` if all of
+    /// the range's base backups are damaged.
     pub(crate) fn intact_from(&self, from: Stamp, until: Stamp) -> Option<Stamp> {
         let mut inside = self.list.iter().filter(|base| (from..=until).contains(&base.finished));
         match inside.next() {
@@ -186,15 +190,15 @@ impl Bases {
         self.list.iter().rfind(|base| !self.is_damaged(base)).map(|base| base.finished)
     }
 
-    /// These base backups after a report.
+    /// Returns a copy of `self` with the report applied.
     pub(super) fn after(&self, report: &Report, at: Stamp) -> Bases {
         let mut next = self.clone();
         if let Some(listed) = &report.listed {
             let verified = |label: &str| self.list.iter().find(|known| known.label == label)?.verified;
             next.list =
                 listed.iter().map(|base| Base { verified: verified(&base.label), ..base.clone() }).collect();
-            // Forget the damage of expired backups. A label after the listing's last one belongs to a backup that
-            // finished after the listing.
+            // Remove expired backups from the damaged set. Keep labels that are newer than every listed label,
+            // because those backups finished after the list was made.
             next.damaged.retain(|label| {
                 listed.last().is_none_or(|newest| *label > newest.label)
                     || listed
@@ -213,7 +217,8 @@ impl Bases {
                 base.verified = Some(at);
             }
             next.note_damage(&outcome.damaged);
-            // A verification that could not read the store names no base backup, and has not checked the WAL either.
+            // If the outcome lists no base backups, the verification could not read the store and did not check the
+            // WAL either.
             if !(outcome.intact.is_empty() && outcome.damaged.is_empty()) {
                 next.damaged_segments = outcome.damaged_segments.iter().cloned().collect();
             }
@@ -245,7 +250,7 @@ pub(crate) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
     }))
 }
 
-/// The archive that the group writes, if the group's primary can answer the request.
+/// Returns the group's current archive. Refuses if the group's primary cannot run the requested job.
 fn archive_for(state: &State, order: &Request) -> Result<ArchiveRef, Refusal> {
     let (name, group) = (&order.group, state.group(&order.group)?);
     features::require(state, name, Feature::PointInTimeRestore, "group")?;

@@ -64,8 +64,8 @@ pub(crate) fn is_archived(state: &State, stay: &Stay) -> bool {
     is_awaited || !stay.parts(state, state.clock).is_empty()
 }
 
-/// Some deleted tenants stay in State only because a WAL archive holds their database. This removes such a tenant once
-/// no archive holds its database any more.
+/// Removes the backup catalog of a deleted tenant if the catalog was kept only because a WAL archive held the tenant's
+/// database, and no archive holds it any more.
 pub(crate) fn forget_expired(state: &mut State) {
     let expired = state.backups.iter().filter(|(id, catalog)| {
         !catalog.former.is_empty()

@@ -1,4 +1,4 @@
-//! The drill by time, which proves that a group's base backups and WAL can be restored.
+//! A "drill by time" is a test of point-in-time restore. It proves that a group's base backups and WAL can be restored.
 //!
 //! ```text
 //! take_backup (from a scratch server) ─► load_database ─► drop_side_database
@@ -85,7 +85,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     };
     let change = task::start(state, at, actor, new)?;
     if order.scheduled {
-        // A drill reads only its own tenant's files, in one base backup. A verification reads all other files.
+        // A drill reads only one tenant's files from one base backup. Request a verification to check the other files.
         super::edit(state, &archive, |archive| archive.bases.verify.requested += 1);
     }
     Ok(change)
@@ -130,7 +130,8 @@ impl Workflow for TimeDrill {
                 archive.drills = Drills { passed: Some(passed), failed: None };
             } else if let Some(failure) = failure {
                 archive.drills.failed = Some((tenant, failure));
-                // Damaged WAL may be the cause. A verification finds such WAL, and the primary then takes a base backup.
+                // The drill may have failed because of damaged WAL, so request a verification. If it finds damaged
+                // WAL, the primary takes a new base backup.
                 if archive.bases.verify.pending().is_none() {
                     archive.bases.verify.requested += 1;
                 }
@@ -143,8 +144,8 @@ impl Workflow for TimeDrill {
     }
 }
 
-/// Why the last drill of the archive that a group writes failed. `None` once the drilled tenant has left the group,
-/// because the group may then have no tenant with which to repeat the drill.
+/// The tenant and the error, if the last drill of the group's current archive failed. `None` once that tenant has left
+/// the group, because the group may then have no tenant with which to repeat the drill.
 pub fn failure<'a>(state: &'a State, group: &Group) -> Option<&'a (TenantId, Failure)> {
     let failed = super::written(state, group)?.drills.failed.as_ref();
     failed.filter(|(id, _)| state.tenants.get(id).is_some_and(|tenant| tenant.placement.group == group.name))

@@ -2,7 +2,8 @@
 //!
 //! The primary's agent drives pgBackRest by itself. A group begins a new archive when its region gets a new store, or
 //! when the WAL key is replaced. It also begins a new archive after a forced failover, because the new primary may
-//! reuse a timeline number. The same applies after a primary went back in time.
+//! reuse a timeline number. For the same reason, it begins a new archive after its primary was reverted to an older
+//! state.
 
 pub mod bases;
 pub mod deleted_tenants;
@@ -28,11 +29,12 @@ use crate::values::Name;
 
 /// If an archive has only grown, its status is written to the Raft log at this interval.
 pub const REFRESH_MS: u64 = 10 * 60_000;
-/// While an archive has an error, a changed message or end time is written to the log at most this often.
+/// While an archive has an error, this is the minimum interval between Raft log entries that change only the error
+/// message or the archive's end time.
 const REWORD_MS: u64 = 30_000;
 /// An archive no longer counts as up to date once its last report is this old.
 pub(crate) const STALE_MS: u64 = 25 * 60_000;
-/// The most ranges in one archive. Each missing segment ends a range.
+/// The maximum number of ranges in one archive. Each missing segment ends a range.
 pub const RANGES_MAX: usize = 32;
 
 /// Names one pgBackRest repository.
@@ -44,7 +46,7 @@ pub struct ArchiveRef {
     /// PostgreSQL's system identifier.
     pub system_identifier: u64,
     /// The epoch of the last forced failover before the archive began, or the epoch in which an operator last resumed a
-    /// primary that went back in time. 0 if neither happened.
+    /// primary that had been reverted to an older state. 0 if neither happened.
     pub epoch: Epoch,
     /// The number of the WAL key that the archive's passphrase is derived from; 0 for the cluster's first key.
     #[serde(default, skip_serializing_if = "is_first_key")]
@@ -185,8 +187,8 @@ impl Archive {
         self.contents.as_ref().is_some_and(|contents| contents.is_growing)
     }
 
-    /// The latest time that the archive might cover. Returns `None` unless the archive was growing at its last report
-    /// and its primary has stopped reporting on it. Only a restore, which reads the archive, finds the real end.
+    /// The latest time that the archive might cover, if its primary stopped reporting while the archive was still
+    /// growing. `None` in any other case. The real end is unknown until a restore reads the archive.
     pub(crate) fn may_reach(&self, state: &State, now: Stamp) -> Option<Stamp> {
         if state.cluster.version < version::RELEASE_0_3 || !self.has_open_end() || self.is_reported_on(state)
         {
@@ -217,7 +219,8 @@ impl Archive {
             && self.ranges().last().is_none_or(|last| self.bases.intact_from(last.from, now).is_some())
     }
 
-    /// Whether the group still writes this archive, the group is open, and its primary is sending heartbeats.
+    /// Whether reports about this archive are still expected. The group must still write the archive, must be neither
+    /// fenced nor reverted, and must have a primary that sends heartbeats.
     fn is_reported_on(&self, state: &State) -> bool {
         let group = state.groups.get(&self.at.group);
         group.is_some_and(|group| {
@@ -313,7 +316,8 @@ pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
         contents
     };
     let age = now.millis_since(known.reported);
-    // During an error the restore window ends at the last reported time, so growth matters.
+    // While the archive has an error, the restore window ends at the last recorded end time. A later end time is
+    // therefore worth recording.
     let has_grown = error.is_some() && contents.is_some() && *contents != known.contents;
     error.is_some() != known.error.is_some()
         || ((*error != known.error || has_grown) && age >= REWORD_MS)
@@ -324,7 +328,8 @@ pub fn is_news(state: &State, report: &Report, now: Stamp) -> bool {
 
 pub(super) fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Refusal> {
     let group = state.group(&report.archive.group)?;
-    // Another group's primary restores the archive of a lost group, and may find damage in it.
+    // Only the group's own primary may report, with one exception: an agent that is restoring from the archive may
+    // report the damage that it finds. A lost group's archive is restored by another group's primary.
     let is_from_restore = matches!(&report.news, News::Bases(news) if news.is_from_restore());
     if !(is_from_restore && is_read_by(state, &report.archive, &report.agent)) {
         group.check_primary(state, &report.agent)?;
@@ -385,7 +390,7 @@ pub fn has_archives(state: &State, store: &Name) -> bool {
     all.any(|archive| archive.at.store == *store && archive.contents.is_some())
 }
 
-/// The groups that have something to restore in a store.
+/// The groups that have a restorable archive in a store.
 pub(super) fn groups_in<'a>(state: &'a State, store: &'a Name) -> impl Iterator<Item = &'a Name> {
     let all = state.wal_archives.values().flatten();
     all.filter(move |a| a.at.store == *store && !a.ranges().is_empty()).map(|a| &a.at.group)

@@ -7,7 +7,7 @@ use crate::ids::Stamp;
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// The highest value that any number may have after the bump. This limit allows a few hundred restores, even if an
+/// The highest value that any of these numbers may reach. This limit allows a few hundred restores, even if an
 /// agent's record causes the largest possible bump each time.
 const NUMBER_MAX: u64 = 1 << 60;
 

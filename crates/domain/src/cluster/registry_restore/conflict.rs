@@ -1,4 +1,5 @@
-//! Restore conflicts: why a tenant or group was restored fenced, and what an operator should do.
+//! Conflicts that a registry restore finds between the snapshot and the agents' records. Each conflict explains why
+//! the restore fenced a tenant or group, and what an operator should do.
 
 use std::fmt;
 

@@ -74,7 +74,7 @@ pub struct TenantForecast {
 pub enum Expected {
     /// A WAL archive that ends at about this time.
     Archive(Stamp),
-    /// A WAL archive that lacks the segment before the segment with this name. A recovery fails at that gap.
+    /// A WAL archive with a gap. The string names the first segment after the gap. A recovery fails at the gap.
     ArchiveWithGap(String),
     Backup(Stamp),
     /// The store records that the tenant was deleted after the registry's backup. A recovery deletes the tenant again.
@@ -88,7 +88,7 @@ pub enum Expected {
     Unfinished(Status),
 }
 
-/// Why a recovery leaves a group alone.
+/// Why a recovery skips a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     External,
@@ -186,8 +186,8 @@ fn last_backup<'a>(state: &'a State, tenant: &Tenant) -> Option<&'a Backup> {
     state.backups.get(&tenant.id)?.latest()
 }
 
-/// Returns `source`, unless the tenant's recovery will stop at a deletion marker. Only a recovery that has data to
-/// start from reads the marker.
+/// Returns `Expected::Deleted` if the tenant's recovery will find a deletion marker in the store, and `source`
+/// otherwise. A recovery reads the marker only if `source` is an archive or a backup.
 fn unless_deleted(state: &State, tenant: &Tenant, inventory: &Inventory, source: Expected) -> Expected {
     let is_read = state.cluster.version >= RELEASE_0_4
         && matches!(source, Expected::Archive(_) | Expected::ArchiveWithGap(_) | Expected::Backup(_));
@@ -214,8 +214,8 @@ fn unused_name(state: &State, store: &Store, inventory: &Inventory) -> Name {
 }
 
 impl Forecast {
-    /// The major version of PostgreSQL that the new group needs. `answering` has the addresses at which a server
-    /// answers. `None` if no lost group has a WAL archive.
+    /// The major version of PostgreSQL that the new group needs, or `None` if no lost group has a WAL archive.
+    /// `answering` lists the addresses of the old servers that still answer.
     pub fn postgres(&self, answering: &BTreeSet<String>) -> Option<u32> {
         let mut lost = self.groups.iter().filter(|group| self.obstacle(group, answering, None).is_none());
         lost.find_map(|group| group.postgres)

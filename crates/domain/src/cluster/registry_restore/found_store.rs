@@ -1,7 +1,8 @@
-//! Brings a backup's State up to date with the backup store that a recovery was given.
+//! Updates the `State` from a registry backup so that it matches the backup store from which the operator is
+//! recovering.
 //!
-//! The store may have moved since the backup, or may be the former copy. The store may also hold WAL and tenants'
-//! backups that are newer than the registry's backup.
+//! The store may have moved since the backup, or it may be a copy of the original store. It may also hold WAL and
+//! tenant backups that are newer than the registry's backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use crate::ids::{BackupId, Epoch, Stamp, TenantId};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// What a listing of the store found.
+/// The contents of the store, found by listing its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// Where the store is now.
@@ -71,7 +72,8 @@ impl Inventory {
 
 /// Finds the recorded store that the inventory belongs to. For a copy, returns the copy's original.
 ///
-/// The contents count for more than the URL, because two regions may mount different stores at the same path.
+/// Matching contents are stronger evidence than a matching URL, because two regions may mount different stores at the
+/// same path.
 pub fn identify<'a>(state: &'a State, inventory: &Inventory) -> Result<&'a Store, String> {
     let originals = state.backup_stores.values().filter(|s| !state.store_copies.contains_key(&s.name));
     let originals: Vec<&Store> = originals.collect();
@@ -141,7 +143,8 @@ fn dissolve_copy(state: &mut State, original: &Name, copy: &Name) {
     state.store_copies.remove(copy);
     state.store_checks.remove(copy);
     state.backup_stores.remove(copy);
-    // The rule about the registry's backups belongs to the place, so the rule moves to the original's name.
+    // A ban on storing the registry's backups applies to the physical location. That location takes the original's
+    // name, so move the ban to that name.
     if state.stores_without_registry.remove(copy).is_some() {
         state.stores_without_registry.insert(original.clone());
     }
@@ -155,8 +158,9 @@ fn dissolve_copy(state: &mut State, original: &Name, copy: &Name) {
     }
 }
 
-/// Points the audit stores to the new location. If that location has no audit records, the old location is forgotten.
-/// The leader then begins a new audit store, where it would otherwise report an unmounted folder.
+/// Points the audit stores to the new location. If that location has no audit records, this removes the store from the
+/// lists of used audit stores. The leader then starts a new audit store instead of reporting that the folder is not
+/// mounted.
 fn move_audit_store(state: &mut State, store: &Store, inventory: &Inventory) -> Option<Note> {
     let old = UsedStore::of(store);
     let new = UsedStore { name: store.name.clone(), url: inventory.url.clone() };
@@ -204,7 +208,7 @@ fn update_backups(
     })
 }
 
-/// Lists the archives that began after the registry's backup, and extends each group's newest archive to its real end.
+/// Adds the archives that began after the registry's backup, and extends each group's newest archive to its real end.
 fn update_archives(state: &mut State, store: &Store, inventory: &Inventory) -> Vec<Note> {
     let mut notes = Vec::new();
     let copy = copy::copy_of(state, &store.name).and_then(|copy| state.store_copies.get(&copy.name));
@@ -261,7 +265,7 @@ fn continues(state: &State, group: &Group, at: &ArchiveRef) -> bool {
         && newest.is_none_or(|newest| (at.epoch, at.wal_key) >= (newest.at.epoch, newest.at.wal_key))
 }
 
-/// Whether a recovery was giving the archive's group the lost server that wrote this archive.
+/// Whether this archive was written by a lost server that a recovery was restoring into the archive's group.
 fn is_taken_over(state: &State, at: &ArchiveRef) -> bool {
     let into_group = state.evacuations.values().filter(|recovery| recovery.target() == Some(&at.group));
     let mut servers = into_group.filter_map(|recovery| recovery.server.as_ref());
@@ -278,8 +282,8 @@ fn extend(archive: &mut Archive, found: Range) {
         Some(last) => last.until = found.until,
         None => contents.ranges.push(found),
     }
-    // A file's time comes from the store's clock. With an open end, a recovery also replays the archive for a tenant
-    // that seems a little newer than the last file.
+    // File timestamps come from the store's clock, which may be slow. Mark the archive as growing, so that a recovery
+    // still uses it for a tenant whose arrival or last backup seems slightly later than the last file.
     contents.is_growing = true;
     archive.error = None;
 }
@@ -297,12 +301,13 @@ pub(super) fn reference(store: &Name, folder: &str) -> Option<ArchiveRef> {
     (at.folder() == folder).then_some(at)
 }
 
-/// The backups in the store whose manifests a recovery reads, because the registry does not know these backups.
+/// The tenant's backups that are in the store but unknown to the registry. A recovery reads their manifests.
 pub fn unlisted_backups(state: &State, tenant: &TenantId, inventory: &Inventory) -> Vec<BackupId> {
     let mut ids = inventory.backups.get(tenant).cloned().unwrap_or_default();
     let catalog = state.backups.get(tenant);
     let listed = catalog.iter().flat_map(|c| c.backups.iter().map(|b| &b.at).chain(&c.incomplete));
-    // The restore abandons open operations, and a later expiry deletes their backups.
+    // Also skip the backups of open operations. The restore abandons those operations, and their backups are deleted
+    // later.
     for at in listed.chain(state.open_operations().flat_map(|operation| operation.backups())) {
         ids.remove(&at.id);
     }

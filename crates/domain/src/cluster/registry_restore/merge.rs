@@ -1,4 +1,4 @@
-//! Applies the restore's decisions to State. Each decision gets its own revision and its own audit record.
+//! Applies a registry restore's decisions to `State`. Each decision gets its own revision and its own audit record.
 
 use std::collections::BTreeMap;
 
@@ -229,7 +229,7 @@ fn end_operation(state: &mut State, at: Stamp, id: &TenantId, end: Option<End>) 
     operation.wanted = None;
     operation.locks.clear();
     operation.reason = "RESTORED".to_owned();
-    // Means: the agents' records show that the operation ended after the snapshot was taken.
+    // This stored text means that the agents' records show that the operation ended after the snapshot was taken.
     operation.detail = "it ended behind the snapshot, as the records of agents say".to_owned();
     operation.modified = state.revision.next();
     state.store_operation(operation);

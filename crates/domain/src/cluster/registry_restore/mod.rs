@@ -60,7 +60,7 @@ pub struct Restore {
     pub cluster_id: String,
     pub api_address: String,
     pub peer_address: String,
-    /// The principal that is made an admin, whatever its role was before.
+    /// The principal that becomes an admin, regardless of its previous role.
     pub admin: String,
     pub salt: [u8; 16],
     /// Where the State came from, for the audit record.
@@ -82,8 +82,8 @@ pub struct RestoredState {
     pub applied: Applied,
     /// The changes that came from agents' records. Each change has its own revision.
     pub verdicts: Vec<(RestoreDecision, Applied)>,
-    /// The number of tenants in the snapshot for which no agent supplied a record. A tenant is left out of the count
-    /// if an agent of its group supplied other records.
+    /// The number of tenants in the snapshot that could not be checked against the agents' records. Such a tenant has
+    /// no record, and the agents of its group supplied no records at all.
     pub unsaid: u64,
 }
 
@@ -112,7 +112,8 @@ pub fn restore(state: &mut State, now: Stamp, order: Restore) -> Result<Restored
     let last = state.revision;
     let revision = Revision(last.0 + revision_bump);
     state.leaps.push(RevisionBump { from: last.next(), to: Revision(revision.0 - 1) });
-    // `principal::admit` stamps its change with the next revision, so stay one revision lower until it has run.
+    // `principal::admit` stamps its change with `state.revision + 1`. Keep `state.revision` one below the target
+    // until `admit` has run.
     state.revision = Revision(revision.0 - 1);
     state.clock = at;
     state.cluster.id = order.cluster_id;

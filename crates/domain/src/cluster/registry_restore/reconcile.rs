@@ -98,8 +98,8 @@ pub(super) fn plan_merges(state: &State, statements: &[Statement]) -> (Vec<Tenan
     (gone, groups.into_iter().chain(tenants.into_values()).collect())
 }
 
-/// Counts the tenants in the snapshot for which no agent supplied a record. A tenant is left out of the count if an
-/// agent of its group supplied other records.
+/// Counts the tenants in the snapshot that cannot be checked against the agents' records. Such a tenant has no record,
+/// and the agents of its group supplied no records at all.
 pub(super) fn unsaid(state: &State, statements: &[Statement]) -> u64 {
     let agents: BTreeSet<&Name> = statements.iter().map(|s| &s.agent).collect();
     let subjects: BTreeSet<Subject> = statements.iter().map(|s| s.said.subject()).collect();

@@ -1,7 +1,8 @@
-//! Notices a primary that went back in time, for example because its machine was reverted to a snapshot.
+//! Detects a primary that "went back in time": it has lost WAL that it had already flushed, for example because its
+//! machine was reverted to a snapshot.
 //!
 //! ```text
-//! the primary's position ─► Mark ─► a later position is behind it ─► Finding ─► an operator's Choice ─► a new archive
+//! the primary's position ─► Mark ─► the primary is behind the mark ─► Finding ─► an operator's Choice ─► a new archive
 //! ```
 //! A mark is a WAL position that a group's primary has reported. The registry's leader keeps each group's newest mark
 //! in memory, and commits a mark to State only every few minutes.
@@ -26,7 +27,8 @@ use crate::values::Name;
 
 /// The prefix of a mark's resource name in audit records. The group's name follows.
 pub(crate) const RESOURCE_PREFIX: &str = "wal_position/";
-/// If an election's candidate is behind the mark, the election waits this long for the former primary's position.
+/// If an election's candidate is behind the mark, the election waits this long for the former primary to report its
+/// position.
 const POSITION_WAIT_MS: u64 = 10_000;
 
 /// A position up to which a server has flushed its WAL to disk. Even after a crash, the server's WAL reaches this
@@ -57,8 +59,9 @@ pub struct Finding {
     /// The higher position that the server had already reached.
     pub seen: WalPosition,
     pub source: Source,
-    /// The server's archives in the store that are later than the one that the server writes, oldest first. A registry
-    /// that went back in time together with the server does not know these archives.
+    /// The server's WAL archives that are newer than the archive that it currently writes, oldest first. The agent
+    /// finds them in the backup store. If the registry went back in time together with the server, the registry does
+    /// not know these archives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_archives: Vec<LaterArchive>,
 }
@@ -70,7 +73,7 @@ pub enum Source {
     Archive,
 }
 
-/// How the agent of a group's only member must resume its server.
+/// An operator's choice of how to resume a server that went back in time. Applies only to a group without standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Choice {
@@ -89,7 +92,7 @@ pub struct Resumed {
     pub epoch: Epoch,
 }
 
-/// What State holds about one group's WAL position.
+/// The data that `State` stores about one group's WAL position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
@@ -203,7 +206,7 @@ pub(crate) fn explain_briefly(state: &State, group: &Group) -> Option<String> {
     }
 }
 
-/// How a group with standbys gets the commits back that its primary has lost.
+/// Instructions for recovering the primary's lost commits in a group with standbys.
 fn ways_back_with_standbys(name: &Name) -> String {
     format!(
         "If a standby is ahead, run `reeve group failover {name} --to STANDBY --accept-data-loss`. If no standby is \
@@ -243,11 +246,11 @@ pub fn review(state: &State, group: &Group, remembered: Option<Mark>, report: &R
     Review { seen, remembered: mark, order }
 }
 
-/// Whether this transition must wait, because it would promote a member that went back in time, or that may have.
+/// Whether this transition must wait, because it would promote a member that may have gone back in time.
 ///
-/// A standby that is behind the mark proves nothing, because the primary may not have sent it the last WAL. If the
-/// former primary is behind the mark too, all members may have gone back in time. Only a forced failover then promotes
-/// that standby.
+/// A standby that is behind the mark has not necessarily gone back in time: it may never have received the latest WAL.
+/// But if the former primary is behind the mark too, all members may have gone back in time. In that case, only a
+/// forced failover can promote the standby.
 pub fn blocks(
     state: &State,
     group: &Group,

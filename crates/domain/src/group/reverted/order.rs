@@ -1,5 +1,5 @@
-//! The commands about a primary's WAL position. They record the position, keep clients away from a primary that went
-//! back in time, and resume such a primary.
+//! The commands about a primary's WAL position. They record the position, block clients if the primary went back in
+//! time (lost WAL that it had already flushed), and resume such a primary.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ use crate::values::Name;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
-    /// Replaces the group's mark.
+    /// Replaces the group's mark, which is the WAL position that its primary is known to have reached.
     Mark { group: Name, mark: Option<Mark> },
     /// The group's primary went back in time.
     Found { group: Name, member: Name, finding: Finding },

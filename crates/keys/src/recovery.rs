@@ -1,7 +1,7 @@
 //! The recovery key: an X25519 key pair whose private key is kept offline.
 //!
-//! Nodes need only the public key to encrypt each new key ring for recovery. But an attacker with the public key could
-//! likewise forge a ring, and the private key would decrypt that ring. The public key is therefore kept secret. It is
+//! Nodes encrypt each new key ring with the public key, so that the private key can recover the ring. The public key
+//! is secret too, because an attacker could use it to forge a ring that a recovery would accept. The public key is
 //! stored inside the ring's encrypted body, so reading the backups does not reveal it.
 
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};

@@ -1,4 +1,6 @@
 //! Recovers a tenant's database on the scratch server, either to a point in time or to the end of an archive.
+//!
+//! The scratch server is a temporary second PostgreSQL. A `Run` is a range of archived WAL segments without gaps.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -70,7 +72,7 @@ struct Recovery<'a> {
     api: &'a Api,
     repository: &'a WalRepository,
     pgbackrest: PgBackRest,
-    /// The database to recover. `None` recovers the entire server. In that case other steps do not share the scratch
+    /// The database to recover. With `None`, the entire server is recovered, and other steps cannot reuse the scratch
     /// server.
     database: Option<&'a str>,
     target: Option<Timestamp>,
@@ -78,7 +80,8 @@ struct Recovery<'a> {
     or_end: bool,
     /// Whether this server writes the archive.
     is_own: bool,
-    /// What the operator can do about missing or damaged WAL, if the command has no `--time` and no `--from-backups`.
+    /// Replaces the default advice in errors about missing or damaged WAL. The default advice mentions `--time` and
+    /// `--from-backups`, which not every command accepts.
     choices: Option<&'static str>,
     progress: &'a Progress,
 }
@@ -199,7 +202,7 @@ impl Recovery<'_> {
         let (run, newest) = self.choose(&listing)?;
         // PostgreSQL would mistake a gap for the end of the archive, and silently lose the commits after the gap.
         let gap = listing.gap_after(run).filter(|_| self.target.is_none());
-        // The store's copy may have the missing file, and is tried next.
+        // Fail early, so that the caller tries the store's copy, which may have the missing file.
         if let Some(gap) = gap.as_ref().filter(|_| self.repository.copy.is_some()) {
             return Err(cut_short(gap, None, self.choices));
         }
@@ -316,8 +319,8 @@ impl Recovery<'_> {
         found.ok_or_else(|| wal_missing("the store has no usable base backup from before that time"))
     }
 
-    /// Restores `newest` and replays the WAL. While the base backup turns out to be damaged, tries the run's next one.
-    /// Returns the base backup that was used.
+    /// Restores the base backup `newest` and replays the WAL. If that backup is damaged, tries the other base backups
+    /// of `run` in [`fallback_order`]. Returns the base backup that was used.
     async fn replay_first_intact<'a>(
         &self,
         slot: &mut Slot,
@@ -340,15 +343,16 @@ impl Recovery<'_> {
             }
         }
         let why = first_error.map(|error| error.to_string()).unwrap_or_default();
-        // This server now takes a new base backup. The end of the archive can be restored from that backup.
+        // A server takes a new base backup when its own backups are damaged. A retry can restore the end of the
+        // archive from the new backup.
         Err(match self.is_own && self.target.is_none() && self.database.is_some() {
             true => Error::retry(BASE_DAMAGED, format!("waiting for a new base backup: {why}")),
             false => Error::permanent(BASE_DAMAGED, format!("no base backup for that time is intact: {why}")),
         })
     }
 
-    /// Tells the registry about a damaged base backup. Fails instead if the store is down or the backup has expired,
-    /// because the backup's files are then missing for that reason.
+    /// Reports a damaged base backup to the registry. Returns an error instead if the store is down or the backup has
+    /// expired, because an unreadable file is then no sign of damage.
     async fn report_damage(&self, base: &Base, error: &Error) -> Result<(), Error> {
         if !self.pgbackrest.bases().await?.contains(base) {
             return Err(archive_error(format!("base backup {} expired while it was read", base.label)));
@@ -388,12 +392,12 @@ impl Recovery<'_> {
     ) -> Result<(), Error> {
         let mut only = Vec::new();
         if let Some(database) = self.database.filter(|_| self.target.is_some() || self.is_own) {
-            // The list cannot be read from a damaged manifest. All databases are then restored, and pgBackRest's exit
-            // code tells whether the cause is damage.
+            // Listing the databases fails if, for example, the backup's manifest is damaged. All databases are then
+            // restored, and the exit code of the restore shows whether the backup is damaged.
             only = self.pgbackrest.databases(base).await.unwrap_or_default();
-            // Match by prefix, to include the side databases that restores and moves load. A side database may have
-            // been renamed to the tenant's database after the backup. Also include the unused canary database,
-            // because an empty list would restore all databases.
+            // Restores and moves load data into a side database, and then rename it to the tenant's database. The
+            // rename may have happened after the backup, so match by prefix to include side databases. The canary
+            // database is included only to keep the list from being empty, which would restore all databases.
             only.retain(|name| name.starts_with(database) || name == CANARY);
         }
         loop {
@@ -413,7 +417,7 @@ impl Recovery<'_> {
             self.progress.begin("replaying WAL", 0, "");
             let stop = self.reachable(stop, listing, run).await?;
             match slot.replay(self.host, listing.history.timeline, stop, self.progress).await {
-                // PostgreSQL takes a damaged record for the end of the WAL, and silently loses the later commits.
+                // PostgreSQL mistakes a damaged record for the end of the WAL, and silently loses the later commits.
                 Ok(()) if matches!(stop, Stop::End) => {
                     return match run.unfinished(&listing.history, slot.replayed_lsn) {
                         Some(segment) => Err(damaged_wal(segment, slot.last_commit, self.choices)),
@@ -449,8 +453,9 @@ impl Recovery<'_> {
     }
 }
 
-/// The base backups up to `newest`, in the order in which a recovery tries them: newest first, but those that are known
-/// to be damaged last. A damaged one may still work, because a recovery reads only one tenant's files.
+/// The base backups up to `newest`, in the order in which a recovery tries them. Newer backups come first, and backups
+/// that are known to be damaged come last. A damaged backup may still work, because a recovery reads only one tenant's
+/// files.
 fn fallback_order<'a>(all: &'a [Base], newest: &Base, damaged: &[String]) -> Vec<&'a Base> {
     let mut order: Vec<&Base> = all.iter().rev().skip_while(|base| *base != newest).collect();
     order.sort_by_key(|base| bases::is_among(damaged, &base.label));
@@ -471,8 +476,8 @@ fn not_reached(listing: &Listing, run: &Run, end: Option<i64>) -> Error {
     archive_error(why).for_good()
 }
 
-/// The value of `--time` that restores as much as a replay that ended early. `reeve recover` copies this value
-/// from the end of an error into the command that it advises.
+/// The latest usable value of `--time` after a replay has ended early. The value must come last in the error message,
+/// because `reeve recover` copies it from there into a suggested command.
 fn latest_target(last_commit: Option<i64>) -> String {
     // Replay stops only at a commit that is later than its target. So the latest usable target is one microsecond
     // before the last commit.

@@ -12,11 +12,11 @@ use crate::handle::Host;
 use crate::installation::auto_conf::AUTO_CONF;
 use crate::installation::logs::is_log_name;
 
-/// Stops PostgreSQL and swaps the directories. The former data directory is kept in the work folder, because it may
-/// hold roles or settings that an operator created.
+/// Stops PostgreSQL, moves its data directory to the work folder, and moves `restored` into its place. The former data
+/// directory is kept because it may hold roles or settings that an operator created.
 ///
-/// If the agent dies between the two renames, its next start creates an empty instance. The retried step then replaces
-/// that instance.
+/// If the agent dies between the two moves, it creates an empty data directory when it restarts. The retried step then
+/// replaces that directory.
 pub(super) async fn replace_data_dir(host: &Host, restored: &Path) -> Result<(), Error> {
     let _lifecycle = host.supervisor().lifecycle_lock.lock().await;
     host.postmaster().shut_down().await?;

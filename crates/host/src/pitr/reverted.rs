@@ -55,8 +55,10 @@ fn hold_file(host: &Host) -> PathBuf {
     folder(host.installation()).join(HOLD_FILE)
 }
 
-/// The end of the newest segment in the archive that this server writes, or in any later archive of this server in the
-/// same store. Also returns those later archives, oldest first. `None` if there is no segment.
+/// Returns the end of the newest WAL segment that this server has archived, or `None` if there is no segment.
+///
+/// Searches the server's configured archive and its [`later_archives`] in the same store. The later archives are
+/// returned too, oldest first.
 pub(crate) async fn archived_end(
     host: &Host,
     system_identifier: u64,
@@ -69,7 +71,7 @@ pub(crate) async fn archived_end(
     let own = match pgbackrest.newest_segment().await {
         Ok(own) => own,
         Err(error) if later.is_empty() => return Err(error),
-        // The server's own archive may have expired since the snapshot.
+        // The server was reverted, and the archive that it used at that older time may have expired.
         Err(_) => None,
     };
     let newest = later.values().map(|(segment, _)| *segment).chain(own).max();
@@ -80,8 +82,9 @@ pub(crate) async fn archived_end(
     }))
 }
 
-/// The [`extent`] of each archive that this server began after the archive that it now writes. Such an archive exists
-/// only if the server went back in time. File names are not encrypted, so the listing needs no passphrase.
+/// The [`extent`] of each archive of this server that is newer than its configured archive. Such an archive exists
+/// only if the server was reverted to an older state. File names are not encrypted, so the listing needs no
+/// passphrase.
 async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, Extent>, Error> {
     let config = fs::read_to_string(pgbackrest.folder.join(CONFIG_FILE))?;
     let path = config.lines().find_map(|line| line.strip_prefix("repo1-path=")?.rsplit_once('/'));
@@ -100,7 +103,7 @@ async fn later_archives(pgbackrest: &PgBackRest) -> Result<BTreeMap<Generation, 
     Ok(later)
 }
 
-/// An archive's newest segment, and the archive's restorable times if it has a base backup.
+/// An archive's newest segment, and the time range that can be restored. The range is `None` without a base backup.
 type Extent = (Segment, Option<Range>);
 
 /// Reads an archive's extent from the output of `repo-ls --output=json`. `None` if the archive has no segment.

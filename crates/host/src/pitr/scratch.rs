@@ -74,7 +74,7 @@ pub struct Slot {
     pub complete: Option<(String, Segment, Instant)>,
 }
 
-/// Why a recovery did not end in a running server.
+/// Why a recovery failed.
 pub enum Failure {
     /// The WAL ends before the target.
     TargetNotReached,

@@ -38,8 +38,8 @@ use crate::outcome::{Outcome, Proof, StepResult};
 const MARKER: &str = "reeve_restored";
 /// A file in a restored data directory. It lists the tenants that the archive had, before any database was dropped.
 const TENANTS_FILE: &str = "reeve_restored_tenants";
-/// How long the isolation check skips the restored databases that still wait for `adopt_database`. Each adoption
-/// restarts this timeout.
+/// How long the isolation check skips a restored database for which the step `adopt_database` has not run yet. The
+/// timeout restarts whenever that step runs for any tenant.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The databases that are named after a tenant and are not in `$1`.
@@ -154,7 +154,7 @@ impl Pitr {
         done.map(|()| micros).map_err(|error| Error::retry("RECOVERY_FAILED", error))
     }
 
-    /// Tenants that wait for `adopt_database`.
+    /// The restored tenants for which the step `adopt_database` has not run yet.
     pub fn arrivals(&self) -> BTreeSet<TenantId> {
         let arrivals = self.arrivals.lock();
         match arrivals.until.is_some_and(|until| Instant::now() < until) {
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_database_is_kept_only_for_a_restored_registry() {
+    fn an_unknown_database_is_kept_only_if_keeps_unknown_is_set() {
         let ids = |all: &[&str]| -> Vec<String> { all.iter().map(|id| (*id).to_owned()).collect() };
         let found = Tenants { databases: ids(&["recovered", "deleted", "new"]), leftovers: ids(&["moved"]) };
         let mut order = RestoreServer {

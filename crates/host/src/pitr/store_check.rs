@@ -12,7 +12,8 @@ use super::pgbackrest::{PgBackRest, summary};
 use super::{Pitr, archive_error, config, writer};
 
 impl Pitr {
-    /// Creates, reads and deletes a test repository, but leaves its folder. Returns the reason if the test was skipped.
+    /// Creates, reads and deletes a test repository, but does not remove its folder. If the test is skipped, returns
+    /// the reason.
     pub async fn test_repository(
         &self,
         store: &Store,

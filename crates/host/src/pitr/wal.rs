@@ -21,12 +21,12 @@ const COMMIT: &str =
     "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM pg_current_xact_id()";
 /// The current snapshot, which changes whenever a writing transaction ends.
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text";
-/// Whether archiving is stalled. `since` is the time of the last success, or `$1` if that is later. Archiving is
-/// stalled if it has failed after `since`, or if `since` is more than two minutes ago.
+/// Whether archiving is stalled. `since` is the later of `$1` and the time when a segment was last archived. Archiving
+/// is stalled if an attempt has failed after `since`, or if `since` is more than two minutes ago.
 const IS_STALLED: &str = "SELECT coalesce(last_failed_time > since, false) OR since < now() - interval '2 min' \
     FROM pg_stat_archiver, greatest(last_archived_time, to_timestamp($1::int8 / 1e6)) AS since";
 
-/// Writes the files that turn archiving on. This also repairs such a file if it is lost or damaged.
+/// Writes the files that turn archiving on. Calling it again repairs a lost or damaged file.
 pub(super) fn start_archiving(host: &Host, repository: &str) -> io::Result<()> {
     let mut wrong = switches(host).into_iter().filter(|path| !names(path, repository));
     wrong.try_for_each(|path| host.installation().write_owned(&path, repository.as_bytes()))

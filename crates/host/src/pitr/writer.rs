@@ -28,8 +28,8 @@ use crate::config_files::archive_command;
 use crate::handle::Host;
 use crate::store;
 
-/// How often a [`Mark`] is archived while there are commits. If the group is lost, its newest commits are missing from
-/// the archive. They span at most this interval, plus one tick and the time of an upload.
+/// How often the writer archives a [`Mark`] (a commit followed by a switch of WAL segments) in a busy group. This
+/// interval, plus one tick and one upload, is the longest span of commits that the archive lacks if the group is lost.
 const MARK_EVERY: Duration = Duration::from_secs(50);
 /// The interval between marks in an idle group. It is longer because each mark uses up a WAL segment, and the standbys
 /// receive the entire segment.
@@ -62,7 +62,7 @@ pub(super) struct Writer {
     gap_times: BTreeMap<Segment, Option<i64>>,
     /// The running base backup, if any. Dropping the set stops the backup.
     backup: JoinSet<Result<(), Error>>,
-    /// The number of the operator's request that the running base backup answers.
+    /// If an operator requested the running base backup, the number of that request.
     backup_request: Option<u64>,
     bases: Bases,
     backup_pause: Backoff,
@@ -102,8 +102,8 @@ impl Writer {
         }
     }
 
-    /// The report for the registry. Returns `None` if there is no error and the existing archive has not been listed
-    /// yet. The report would then be empty, and would clear the error that the registry has on record.
+    /// The report for the registry. Returns `None` if the writer has neither listed the existing archive nor met an
+    /// error yet. A report would then be empty, and would wrongly clear any earlier error in the registry.
     pub(super) fn report(&self) -> Option<WalArchiveReport> {
         let error = self.error.as_ref().or(self.backup_error.as_ref());
         (error.is_some() || self.archive() != keep::Archive::NotListed).then(|| WalArchiveReport {
@@ -113,7 +113,7 @@ impl Writer {
         })
     }
 
-    /// The report about the base backups. `None` while the registry does not accept such a report.
+    /// The report about the base backups. Returns `None` if the registry does not support this report yet.
     pub(super) fn bases_report(&self) -> Option<BaseBackupReport> {
         let archive = self.repository.archive.clone();
         self.repository.bases.is_some().then(|| BaseBackupReport { archive, ..self.bases.report.clone() })
@@ -126,9 +126,9 @@ impl Writer {
     /// Archives the last commits before the group changes its repository,
     /// and returns the old repository's final report.
     pub(super) async fn finish(mut self, next: Option<&WalRepository>) -> Option<WalArchiveReport> {
-        // A new repository in the same store means that the WAL key has changed. A new key takes effect only after
-        // its key ring has been written to the store, and an outage of the store delays that write. So an outage may
-        // have just ended, and left a backlog that needs the longer wait.
+        // A new repository in the same store means that the WAL's encryption key has changed. A new key takes effect
+        // only after its key ring has been written to the store. If the store was down, the switch therefore comes
+        // right after the outage, when there is a backlog of WAL. That backlog needs the longer wait.
         let wait = match next.is_some_and(|next| next.store == self.repository.store) {
             true => BACKLOG_WAIT,
             false if self.error.is_none() => FINISH_WAIT,
@@ -188,7 +188,8 @@ impl Writer {
         if self.bases.follow(self.repository.bases.clone().unwrap_or_default()) {
             self.list_soon();
         }
-        // Only a listing reports a missing segment, so list the repository after each verification.
+        // A verification may find a damaged segment, but only a listing reports that segment to the registry. So list
+        // the repository after each verification.
         if self.bases.verify_if_due(&pgbackrest) {
             self.list_soon();
         }
@@ -295,8 +296,8 @@ impl Writer {
             }));
         }
         let growing = runs.last().filter(|run| run.gap.is_none());
-        // An old gap cannot be repaired. To let its alert end, stop reporting the gap one day after the first base
-        // backup that follows it.
+        // An old gap cannot be repaired, so its alert would fire forever. Stop reporting the gap once a base backup
+        // after the gap is one day old.
         let is_old =
             growing.and_then(|run| run.bases.first()).is_some_and(|base| now - base.usable_from > DAY_MICROS);
         let missing = listing.continuity.missing.last().filter(|_| !is_old);
@@ -348,7 +349,7 @@ impl Writer {
     }
 }
 
-/// Prepares a folder store for a new repository.
+/// Creates the folders of a new repository, if the store is a folder in the file system.
 pub(super) fn make_folders(host: &Host, store: &Store, repository: &WalRepository) -> Result<(), Error> {
     if let Some(root) = store.folder() {
         // The agent creates the folders, because PostgreSQL's user may lack the permission. An error is ignored here,

@@ -24,8 +24,8 @@ impl Fleet {
     pub async fn add_backup_stores(&self, pitr_days: u32) -> Result<()> {
         let regions: BTreeSet<&str> = self.agents.iter().map(|agent| agent.region()).collect();
         for region in regions {
-            // Retry, because the cluster may just have been upgraded. It then refuses a backup store until its
-            // cluster version has been raised.
+            // Retry, because a registry that was just upgraded refuses to add a backup store until it has raised its
+            // cluster version.
             until(&format!("a backup store in {region}"), TIMEOUT, async || {
                 self.add_backup_store(region, pitr_days).await.map(Some)
             })

@@ -1,4 +1,5 @@
-//! Reads the records that agents exported, and accepts only those signed by a node of this cluster.
+//! Reads the records that agents exported, for use in a restore of the registry. A record is accepted only if a
+//! registry node of this cluster signed it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,7 +34,7 @@ pub struct AgentRecords {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RejectedRecord {
     pub file: String,
-    /// The subject that the record claims. Empty if the record cannot be read.
+    /// The record's subject, which is unverified. Empty if the record cannot be read.
     pub subject: String,
     pub revision: u64,
     pub why: String,

@@ -39,7 +39,8 @@ pub struct BackupContents {
     pub records: u64,
 }
 
-/// Verifies a file. If the root key is given, also passes each change to `take`, in order.
+/// Verifies a backup file. If the root key is given, also decrypts the archived changes and passes them to `take`, in
+/// order.
 pub fn check(
     from: impl Read,
     root: Option<&dyn KeyProvider>,
@@ -166,8 +167,8 @@ fn fits(header: &Header, state: &State) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Verifies changes as they are read. It checks that no revision is missing, and that each shard's audit chain ends at
-/// the head that the State records for the shard.
+/// Verifies changes as they are read. No revision may be missing. Each shard of the audit log is a hash chain, and its
+/// last record must match the shard's entry in `State::heads`.
 struct ChainVerifier {
     next: Revision,
     leaps: BTreeMap<Revision, Revision>,

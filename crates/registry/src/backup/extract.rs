@@ -19,14 +19,14 @@ use reeve_consensus::{MissingEntries, SurvivingNode, read_survivor};
 /// A summary of the data found in the surviving node's folder.
 pub struct ExtractReport {
     pub header: Header,
-    /// The index that the node's log had reached before its folder was rolled back to an older copy. `None` if the
-    /// folder was not rolled back.
+    /// Set if the node's folder was rolled back to an older copy. The value is the Raft log index that the node had
+    /// reached before the rollback.
     pub rolled_back_from: Option<u64>,
     /// Entries that the node had recorded as durable, but that are missing from its log.
     pub missing: Option<MissingEntries>,
 }
 
-/// Writes a backup of everything in a surviving node's folder, including entries not known to be committed.
+/// Writes a backup of everything in a surviving node's folder, including log entries that may not have been committed.
 pub fn extract(data_dir: &Path, root_key: &Path, file: &Path) -> Result<ExtractReport, BackupError> {
     let root = saved::load(root_key, data_dir)?;
     let survivor = SurvivingNode::take(data_dir)?;

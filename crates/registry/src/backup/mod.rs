@@ -65,7 +65,7 @@ pub struct Header {
     pub tenants: u64,
     /// The number of archived changes in the backup.
     pub changes: u64,
-    /// When it was written, in milliseconds since 1970.
+    /// When the backup was written, in milliseconds since 1970.
     pub saved_ms: u64,
     pub state_hash: [u8; 32],
 }

@@ -1,7 +1,7 @@
 //! The backup commands that work on files while no node runs.
 //!
-//! The `reeve` CLI does not link the code of the Raft log or the archive, so it starts `reeve-registry` to run these
-//! commands.
+//! These commands need the code for the Raft log and the archive of changes. The `reeve` CLI does not include that
+//! code, so it starts `reeve-registry` to run them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

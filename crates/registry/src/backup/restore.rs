@@ -76,8 +76,8 @@ pub struct MergeReport {
     pub records: u64,
     pub verdicts: Vec<MergeVerdict>,
     pub refused: Vec<RejectedRecord>,
-    /// The number of tenants that are in the backup but are not covered by the agents' records. A tenant is counted if
-    /// no record mentions it, and no agent of its group supplied records.
+    /// The number of tenants in the backup that the agents' records do not cover. A tenant is counted only if no
+    /// record mentions the tenant and no agent of its group supplied any records.
     pub unsaid: u64,
 }
 
@@ -133,8 +133,8 @@ impl OpenedBackup {
     }
 }
 
-/// Creates the folders of the new node and of the admin. `backup` was read from `order.file`, and the caller may have
-/// changed its State.
+/// Creates the folders of the new node and of the admin. `backup` must have been read from `order.file`, but the
+/// caller may have changed `backup.state` since.
 pub(super) async fn create_node(
     order: &RestoreOptions,
     root: &KeyRing,

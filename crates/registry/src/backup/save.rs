@@ -16,7 +16,7 @@ use super::{BackupError, FORMAT, Header};
 use crate::archive::Change;
 use crate::keys::KeyProvider;
 
-/// The associated data of a file's wrapped key.
+/// The associated data (AAD) for encrypting a backup file's own key with the root key.
 pub(super) const KEY_AAD: &str = "backup_key";
 /// The approximate size of a block before encryption.
 const BLOCK_BYTES: usize = 512 << 10;
@@ -107,8 +107,8 @@ fn put_changes<W: Write>(
     while next <= last {
         let changes = (copy.changes)(next)?;
         let Some(end) = changes.last().map(|change| change.revision) else {
-            // This is not an error: a restore may have skipped all remaining revisions, and a skipped revision has no
-            // change.
+            // Running out of changes before `last` is not an error. A restore makes the revision number jump ahead,
+            // and the archive has no changes for the skipped revisions.
             break;
         };
         for change in changes.iter().filter(|change| change.revision <= last) {

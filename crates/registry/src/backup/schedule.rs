@@ -183,7 +183,8 @@ pub(super) async fn write(
         .await
 }
 
-/// Aborts abandoned uploads, and returns their number. A failure is only logged, because the backup has succeeded.
+/// Aborts abandoned uploads, and returns how many were aborted. A failure is only logged, because the backup itself
+/// has already succeeded.
 pub(super) async fn sweep(store: &BackupStore, seen: &Inventory) -> usize {
     store.sweep_uploads(seen).await.unwrap_or_else(|error| {
         warn!(error = %error_chain(&error), "cannot clean up interrupted uploads; add a lifecycle rule to the bucket that aborts incomplete uploads");

@@ -53,8 +53,8 @@ const RESUME_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The key of this check's fault and error in the member's report.
 const CHECK: &str = "WAL position";
 
-/// Starts a group's only member. If PostgreSQL was down, it starts closed to tenants and with archiving paused. The
-/// caller must then call [`Member::check_before_opening`].
+/// Starts a group's only member. If PostgreSQL was down, the server is started closed to tenants and with archiving
+/// paused. The caller must then call [`Member::check_before_opening`].
 pub(super) async fn start_alone(host: &Host, file: &PositionFile) -> Result<(), Error> {
     let is_reverted = file.get().finding.is_some();
     let is_down = host.installation().has_data() && !host.postmaster().exists();
@@ -92,7 +92,7 @@ impl Member {
         if let Some(finding) = self.positions.get().finding {
             self.close_reverted(&finding).await;
         }
-        // If the group has another primary, the server stays closed until the topology arrives.
+        // If the group has another primary, the server stays closed until the registry sends the group's topology.
         if is_replaced || self.is_reverted() {
             return Ok(());
         }
@@ -116,13 +116,13 @@ impl Member {
         self.positions.get().finding.is_some()
     }
 
-    /// While this member is the primary, compares its WAL position with the registry and the archive. When an operator
-    /// has resumed the server, publishes the epoch of that resume in `resumed`.
+    /// While this member is the primary, compares its WAL position with the registry and the archive. After an
+    /// operator has resumed the server, sends the epoch at which it was resumed to `resumed`.
     pub(super) async fn watch_position(self: Arc<Member>, api: Api, pitr: Pitr, resumed: watch::Sender<u64>) {
         let mut stages = self.store.watch();
         loop {
             if self.store.get().stage == Stage::Open {
-                // The sender lives as long as `self`.
+                // `wait_for` cannot fail, because the channel's sender lives as long as `self`.
                 let demoted = async { stages.wait_for(|saved| saved.stage != Stage::Open).await.is_ok() };
                 tokio::select! {
                     never = self.watch_registry(&api, &pitr, &resumed) => match never {},
@@ -143,8 +143,8 @@ impl Member {
     async fn watch_registry(&self, api: &Api, pitr: &Pitr, resumed: &watch::Sender<u64>) -> Infallible {
         let host = &self.host;
         // The next position to report. The loop reads the position before it sleeps, and replaces it only after the
-        // registry has answered. So if the machine is reverted to a snapshot of its memory, the agent reports a
-        // position from before the snapshot.
+        // registry has answered. This matters if the machine is reverted to a snapshot that includes its memory. The
+        // agent then reports a position from before the snapshot, so newly written WAL cannot hide the revert.
         let mut next = self.positions.get().for_registry;
         let (mut rows, mut rows_read, mut persist) = (None, Instant::now(), false);
         let mut resume_pause = Backoff::between(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
@@ -202,7 +202,8 @@ impl Member {
         call.set_timeout(CALL_TIMEOUT);
         let answer = match api.agents().sync_wal_position(call).await {
             Ok(answer) => answer.into_inner(),
-            // An older registry could not resume a closed server, so the server must not stay closed.
+            // A registry that is too old for this call cannot resume a closed server either. Open the server, because
+            // it would otherwise stay closed forever.
             Err(status) if is_unsupported(&status) => {
                 if finding.is_some() {
                     warn!(
@@ -258,7 +259,7 @@ impl Member {
         Ok(())
     }
 
-    /// Adds a finding to the saved one, and closes the server.
+    /// Saves the finding that the server went back in time, merged with any earlier finding. Then closes the server.
     async fn record_finding(&self, finding: Finding) {
         let known = self.positions.get().finding;
         let finding = match known.clone() {
@@ -276,7 +277,8 @@ impl Member {
         archive::hold_archiving(&self.host);
         self.status.send_modify(|status| status.is_open = false);
         let closed = self.host.set_mode(Mode::Closed).await;
-        // The agent's folder went back in time too, so it may lack tenants, or still admit deleted ones.
+        // The agent's own allowlists went back in time too. They may omit new tenants or still admit deleted tenants,
+        // so use the registry's allowlists instead.
         self.note("close", closed.and_then(|()| self.host.hba().distrust_own_allowlists()));
         self.set_fault(CHECK, Some(format!("it went back in time: {finding}")));
     }
@@ -284,13 +286,13 @@ impl Member {
     /// Carries out the operator's choice. Safe to repeat.
     ///
     /// The server switches to a timeline that is higher than every timeline it is known to have used. Its new
-    /// positions therefore count as later than every position in the lost history. That stays true if the machine is
-    /// reverted to another snapshot of the lost history.
+    /// positions therefore count as later than every position in the lost history. So a second revert, to any snapshot
+    /// of the lost history, is detected too.
     async fn resume(&self, choice: Choice, pitr: &Pitr) -> Result<(), Error> {
         let (host, Some(finding)) = (&self.host, self.positions.get().finding) else {
             return Ok(());
         };
-        // The former archive must get none of this server's WAL.
+        // The existing archive holds the lost history, so the server's new WAL must not be added to it.
         pitr::stop_archiving(host);
         let is_behind = |now: WalPosition| now.timeline <= finding.seen.timeline;
         if let Choice::Replay(archive) = choice

@@ -23,7 +23,7 @@ pub(super) async fn at_start(host: &Host) -> Result<WalPosition, Error> {
     read(host, AT_START).await
 }
 
-/// The end of the WAL that is on disk. An asynchronous commit that a crash may lose lies after this position.
+/// The position up to which the WAL is flushed to disk. It excludes asynchronous commits that a crash could still lose.
 pub(super) async fn flushed(host: &Host) -> Result<WalPosition, Error> {
     read(host, FLUSHED).await
 }

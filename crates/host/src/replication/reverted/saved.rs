@@ -17,8 +17,9 @@ const FORMAT: u32 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
-    /// The position at which PostgreSQL started. It is kept until the registry has compared it. A later position must
-    /// not be used instead, because newly written WAL could hide that the server went back in time.
+    /// The WAL position at which PostgreSQL started. It is kept until the registry has compared it with the last known
+    /// position. A later position must not be used instead, because newly written WAL could hide that the server went
+    /// back in time.
     pub for_registry: Option<WalPosition>,
     /// Like `for_registry`, but kept until it has been compared with the WAL archive.
     pub for_archive: Option<WalPosition>,
@@ -62,7 +63,7 @@ impl PositionFile {
             false => self.write(saved.clone()).inspect_err(|_| drop(self.remove())),
         };
         if let Err(error) = written {
-            warn!(%error, path = %self.path.display(), "cannot save the state of the WAL position's check");
+            warn!(%error, path = %self.path.display(), "cannot save the state of the WAL position check");
         }
     }
 

@@ -33,7 +33,7 @@ struct Destination {
     newest: Option<Newest>,
     /// The State in the last backup that this node wrote as the leader.
     saved: Option<State>,
-    /// The number of failed rounds in a row.
+    /// How many times in a row `round` has failed.
     failures: u32,
     next_listing: Instant,
     /// No backup begins before this time.
@@ -140,8 +140,8 @@ impl Destination {
             self.paused_until = after(registry::pause_ms(0));
             return Ok((store, seen));
         }
-        // Do not write an audit record for this backup, because the record would change the State. Backing up to the
-        // second store would then make the backup in the first store out of date.
+        // Do not write an audit record for this backup, because the record would change the State. If two stores get
+        // backups, a backup to one store would then make the other store's backup out of date.
         let state = node.consensus.published().state.clone();
         schedule::write(node, &store, state.clone(), slot).await?;
         info!(store = %self.store.name, revision = state.revision.0, "a backup was stored and verified");
@@ -152,7 +152,7 @@ impl Destination {
         Ok((store, seen))
     }
 
-    /// Opens the registry's folder in the store. Fails if the store is a folder that is not mounted.
+    /// Opens the `registry/` folder in the store. Fails if the store is on a file system that is not mounted.
     async fn open(&self, node: &NodeContext) -> Result<BackupStore, BackupStoreError> {
         let (node, store, has_backup) = (node.clone(), self.store.clone(), self.newest.is_some());
         // A network mount can block the thread.

@@ -1,8 +1,8 @@
 //! Backs up the registry automatically, unless the `[backup]` settings name another destination. The backups go to a
 //! backup store, and to a second store (the "copy") if the first store has one.
 //!
-//! Every node lists the stores and reports what it sees. Only the leader writes and deletes. The store and its copy
-//! each have their own loop, so a store that hangs does not delay the other one.
+//! Every node lists the backups in these stores and reports their status. Only the leader writes and deletes backups.
+//! Each store has its own loop, so a store that hangs does not delay the other store.
 
 mod destination;
 
@@ -46,7 +46,7 @@ impl AutomaticBackups {
         AutomaticBackups { is_on, seen: Arc::default() }
     }
 
-    /// The stores that get the backups: a store, and then its copy.
+    /// The stores that get the backups. The main store comes first, followed by its copy if it has one.
     pub fn stores<'a>(&self, state: &'a State) -> Vec<&'a Store> {
         if self.is_on { registry::stores(state) } else { Vec::new() }
     }

@@ -49,7 +49,8 @@ pub(super) async fn newest_intact(
     for (index, name) in names.iter().enumerate() {
         let file = request.work.join(format!("{index}.snapshot"));
         let stored = StoredBackup::named(store.clone(), name).await;
-        // `name` may be a completion marker. If that marker is intact, any damage is in the file that it names.
+        // `name` may be a completion marker, which is a small file that points to the backup file. If the marker is
+        // readable, use the backup file's name in any report of damage.
         let name = stored.as_ref().map_or(name.as_str(), StoredBackup::name).to_owned();
         let opened = match stored {
             Ok(stored) => download(&stored, &file, root).await,

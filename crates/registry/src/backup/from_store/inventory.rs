@@ -82,7 +82,8 @@ async fn archive(store: &Store, folder: &str) -> Result<Option<(FoundArchive, Op
 /// Looks for a gap in the WAL after the start of the newest base backup, and returns the first segment after that gap.
 /// `names` are an archive's WAL files. For each base backup, PostgreSQL archives a file `FIRST_SEGMENT.OFFSET.backup`.
 ///
-/// The timelines' history files are encrypted, so a segment counts as present if any timeline has its number.
+/// The timeline history files are encrypted, so this function cannot tell which timeline a segment should be on. A
+/// segment therefore counts as present if its number exists on any timeline.
 fn first_after_gap(names: &[String]) -> Option<Segment> {
     let starts =
         names.iter().filter_map(|name| Segment::parse(name.strip_suffix(".backup")?.split_once('.')?.0));
@@ -217,7 +218,7 @@ mod tests {
             (vec![2], vec![(1, 2), (1, 5), (1, 6)], Some((1, 5))),
             (vec![2], vec![(1, 1), (1, 3)], Some((1, 3))),
             (vec![2, 5], vec![(1, 2), (1, 5), (1, 6)], None),
-            // The first timeline went on after the second had branched off.
+            // Timeline 1 got more segments after timeline 2 had branched off.
             (vec![2], vec![(1, 2), (1, 3), (1, 9), (2, 3), (2, 4)], None),
             (vec![2], vec![(1, 2), (2, 3), (2, 5)], Some((2, 5))),
             (vec![], vec![(1, 2), (1, 5)], None),

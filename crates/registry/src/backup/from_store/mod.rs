@@ -68,7 +68,8 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
     let mut notes = Vec::new();
     let chosen = choose::newest_intact(&request, &root, &mut notes).await;
     let (file, mut backup) = chosen.map_err(|error| match error {
-        // Leave out the advice, because it names settings of a node, which `reeve recover` does not read.
+        // Leave out the error's suggested fix. It refers to a node's configuration, which `reeve recover` does not
+        // read.
         Error::Store { what, .. } => Error::Unfit(format!("the store cannot be read: {what}")),
         other => other,
     })?;
@@ -108,8 +109,8 @@ pub(super) async fn run(request: Request) -> Result<Value, Error> {
     Ok(json!({ "forecast": forecast, "cluster_id": restored.cluster_id, "node_id": restored.node_id }))
 }
 
-/// Activates the newest key ring, which may be in the store and not in the registry's backup. Removes from the
-/// inventory each archive whose WAL key is not in that ring.
+/// Activates the newest key ring. The store may hold a newer ring than the registry's backup does. If the newest ring
+/// lacks the key of a WAL archive, that archive is removed from `inventory`.
 async fn open_keys(
     store: &Store,
     root: &KeyRing,

@@ -1,4 +1,7 @@
 //! Lists a cluster's backups, applies retention, and deletes the remains of failed uploads.
+//!
+//! A complete backup consists of a file and a completion marker that names the file. A backup's `Slot` is the start of
+//! the period in which the backup was taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +91,7 @@ impl BackupStore {
         Ok(seen)
     }
 
-    /// Deletes expired backups and the remains of failed ones. Returns the number of objects deleted.
+    /// Deletes expired backups and the remains of failed uploads. Returns the number of objects deleted.
     ///
     /// A backup has expired if it is not among the `keep` newest backups, or if its slot is before `oldest`.
     pub async fn tidy(&self, seen: &Inventory, keep: usize, oldest: Slot) -> Result<usize, BackupStoreError> {

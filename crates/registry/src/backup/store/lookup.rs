@@ -106,8 +106,8 @@ pub(crate) async fn newest_first(store: &Store) -> Result<Vec<String>, BackupSto
     for object in store.objects().list_with_delimiter(store.prefix()).await?.objects {
         let name = store.name_of(&object.location).unwrap_or_default();
         if let Some((_, slot)) = mark_of_any(&name) {
-            // Sort by the time stored in the marker, because a slot can begin long before its backup was saved. If
-            // the marker is damaged, fall back to the slot's start.
+            // Sort by the time stored in the completion marker. `slot` is only the start of the backup's period,
+            // which can be long before the backup was saved. Use `slot` only if the marker is damaged.
             let saved_ms = match read_mark(store.objects(), &object.location).await {
                 Err(BackupStoreError::Store(error)) if error.reason == Reason::Damaged => None,
                 mark => mark?.map(|mark| mark.saved_ms),
@@ -131,8 +131,8 @@ struct Series {
     name: String,
 }
 
-/// The name of the newest complete backup under a URL. If the URL holds backups of several clusters, the newest
-/// cluster must have replaced all the others (see `has_replaced`). Otherwise this function fails.
+/// The name of the newest complete backup under a URL. Fails if the URL holds backups of several clusters, unless the
+/// newest cluster replaced all the others through a restore (see `has_replaced`).
 async fn newest(store: &Store, url: &str) -> Result<String, BackupStoreError> {
     let mut clusters: Vec<Series> = Vec::new();
     let mut all = store.objects().list(store.prefix());

@@ -8,7 +8,7 @@ use reeve_domain::relocation::evacuation::{Evacuation, Progress};
 use reeve_domain::values::Name;
 use reeve_proto::v1;
 
-/// Limits each tenant's list of differences, because a report has up to 2,000 tenants.
+/// The size limit for one tenant's list of differences. It is small because a report has up to 2,000 tenants.
 const LISTED_BYTES_MAX: usize = 1_200;
 
 /// Converts an evacuation to its wire form. If a tenant finished with accepted differences, they are shown in the

@@ -1,4 +1,4 @@
-//! Gives an agent the backup store's credentials and the backup key that the agent needs for an open step.
+//! Gives an agent the secrets that it needs to run a step: a backup store's credentials and a tenant's backup key.
 //!
 //! The registry does not store the tenants' backup keys. Each tenant's key is kept in the backup store, encrypted with
 //! the root key and bound to that tenant. An agent gets a tenant's key only if one of its steps needs the key, or if
@@ -117,7 +117,7 @@ pub(crate) fn store_message(authority: &Authority, store: &Store) -> Result<v1::
     })
 }
 
-/// Like `store_message`, for the store's copy, if it has one.
+/// Like `store_message`, but for the store's copy. Returns `None` if the store has no copy.
 pub(super) fn copy_message(
     authority: &Authority,
     state: &State,

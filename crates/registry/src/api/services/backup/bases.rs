@@ -1,4 +1,4 @@
-//! Lists the groups' base backups, and asks a primary to take or verify them.
+//! Lists the groups' base backups, and asks a group's primary to take or verify base backups.
 
 use reeve_convert::base_backups as convert;
 use reeve_domain::backup::Command;
@@ -32,7 +32,8 @@ pub(super) async fn list(
     Ok(v1::ListBaseBackupsResponse { archives, freshness: Some(reading.freshness) })
 }
 
-/// Records a request for a job, and returns the archive whose primary will run the job.
+/// Records a request to take or verify base backups, which the group's primary will carry out. Returns the group's
+/// newest WAL archive.
 pub(super) async fn request(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -174,8 +174,7 @@ pub(super) async fn cancel(
     Ok(v1::CancelEvacuationResponse { evacuation })
 }
 
-/// Proposes an evacuation command. For each tenant that is waiting to be evacuated, a dry run also shows whether that
-/// tenant's evacuation could start now.
+/// Proposes an evacuation command. A dry run also shows which of the waiting tenants could be evacuated right away.
 async fn propose(
     ctx: &HandlerContext,
     call: &AdmittedCall,

@@ -1,4 +1,5 @@
-//! BackupService: stores, policies, the catalog, and the operations that back up, restore and export a tenant.
+//! Implements BackupService, which manages backup stores and policies, and lists backups. It also starts the
+//! operations that back up, restore and export a tenant.
 
 mod accepted;
 pub(crate) mod access;

@@ -73,7 +73,8 @@ pub(super) async fn start(
     }
     if wire.plan && operation.step(Goal::PlanMove).is_some() {
         (order.operation, order.to) = (new_operation(), Some(to.clone()));
-        // Propose the planning operation without the request id, so that the caller can still use that id for the move.
+        // Propose the operation that plans the move. Omit the request id, so that the caller can still use that id
+        // for the move itself.
         let command = Intent::new(reeve_domain::Command::Backup(Command::PlanMove(order)));
         let (id, _) = operation_of(&ctx.propose(call, permit, command).await?)?;
         response.plan_operation = id.to_string();

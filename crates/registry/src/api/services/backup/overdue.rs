@@ -13,8 +13,8 @@ use crate::api::request::read_level::ReadConsistency;
 use crate::api::status;
 use crate::{controllers, policy};
 
-/// Returns a page of the tenants whose backup is overdue. The search runs on a blocking thread, because it usually
-/// scans every tenant: a healthy fleet has too few overdue backups to fill a page.
+/// Returns a page of the tenants whose backup is overdue. A healthy fleet has too few overdue backups to fill a page,
+/// so the search usually scans every tenant. It therefore runs on a blocking thread.
 pub(super) async fn list(
     ctx: &HandlerContext,
     call: &AdmittedCall,

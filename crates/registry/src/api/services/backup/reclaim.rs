@@ -1,4 +1,4 @@
-//! Builds the command that reclaims a database that is unknown to the registry. The database becomes a tenant again.
+//! Reclaims a tenant that the registry does not know, but whose database still exists. The tenant is registered again.
 
 use reeve_convert::{self as convert, BadField};
 use reeve_domain::TenantId;
@@ -26,7 +26,7 @@ pub(super) async fn start(
         "must be a database's name such as t_0123456789ab, from `reeve status` or `reeve group progress`";
     let id = TenantId::parse(&wire.database).map_err(|_| BadField::new("database", why))?;
     let named = parse::name_or_none("group", &wire.group)?;
-    // The slug is one of the tenant's claims.
+    // The slug also counts toward `CLAIMS_MAX`, so the request may list one claim fewer.
     let lists = [
         ("claims", wire.claims.len(), CLAIMS_MAX - 1),
         ("allowlist_cidrs", wire.allowlist_cidrs.len(), ALLOWLIST_MAX),

@@ -1,5 +1,5 @@
-//! Sends agents their orders to test or copy backup stores, and records the agents' reports. Also returns the results
-//! of such a test. In the API, a test of a store is called a "check".
+//! Tells agents which backup stores to test or copy, and records the agents' reports. Also returns a test's results to
+//! clients. The API calls a test of a store a "check".
 
 use reeve_convert::{self as convert, BadField, backup_store};
 use reeve_domain::backup::store::check::Check;

@@ -47,7 +47,7 @@ pub(super) fn bucket() -> v1::AddStoreRequest {
     }
 }
 
-/// Reports the next steps as done, each with the result that it needs.
+/// Makes the fake agent report its next `steps` steps as done, with a result where the registry requires one.
 async fn succeed(agent: &mut FakeAgent, steps: usize) {
     for _ in 0..steps {
         let order = agent.order().await;
@@ -125,7 +125,8 @@ async fn every_change_has_a_dry_run() {
     );
     assert!(would.summary.unwrap().legal_hold);
 
-    // The store keeps no WAL, so there is no base backup to take, verify or drill.
+    // The store archives no WAL, so taking or verifying a base backup is refused. A point-in-time restore drill is
+    // refused too.
     let create = v1::CreateBaseBackupRequest { request_id: id(), group: "vn-1".into(), validate_only: true };
     assert_eq!(reason(&backups.create_base_backup(create).await.unwrap_err()), "BAD_FIELD");
     let verify = v1::VerifyBaseBackupsRequest { request_id: id(), group: "vn-1".into(), validate_only: true };

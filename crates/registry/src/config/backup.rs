@@ -9,7 +9,8 @@ use super::Error;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// Back up into a backup store, hourly and after important changes. Ignored if `url` is set.
+    /// Whether to back up the registry into one of the fleet's backup stores, hourly and after important changes.
+    /// Ignored if `url` is set.
     pub automatic: bool,
     /// The interval between backups to `url`, at least 1 s. 0: no backups to `url`.
     pub every_ms: u64,
@@ -41,7 +42,7 @@ impl Default for Backup {
 }
 
 impl Backup {
-    /// Whether the registry backs itself up into a backup store.
+    /// Whether the registry is backed up into one of the fleet's backup stores, rather than to `url`.
     pub fn is_automatic(&self) -> bool {
         self.automatic && self.url.is_empty()
     }
@@ -80,5 +81,5 @@ impl Backup {
     }
 }
 
-/// The upper limit for `keep`. Each backup takes two objects, and listing the store fails if it holds too many objects.
+/// The upper limit for `keep`. Each backup consists of two objects, and a store with too many objects cannot be listed.
 const KEEP_MAX: usize = 4_000;

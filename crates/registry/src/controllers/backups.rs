@@ -17,8 +17,8 @@ use crate::{NodeContext, controllers, policy};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The pause after planning, as a multiple of the time that planning took. Planning reads every tenant's backups, and
-/// this factor limits planning to 2 % of a core.
+/// The pause between rounds, as a multiple of the time that it took to find the operations that are due. That search
+/// reads every tenant's list of backups. This factor limits the search to 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 const COPIES_PER_ROUND: usize = 16;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);

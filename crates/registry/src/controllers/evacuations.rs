@@ -1,4 +1,5 @@
-//! Advances each group drain or group recovery that is in progress. Runs on the leader only.
+//! Advances each evacuation that is in progress. An evacuation takes a group's tenants to other groups. Runs on
+//! the leader only.
 
 use std::time::Duration;
 

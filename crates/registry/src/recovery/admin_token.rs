@@ -1,8 +1,8 @@
 //! Creates a join token for an admin when no admin can sign in to create one.
 //!
-//! The `admin-token` command generates the token. It then writes a request with the token's hash to the data folder,
-//! encrypted with the root key. The running node decrypts the request, commits an audit record and the token, and
-//! writes the result to the same folder. None of this is reachable over the network.
+//! The `admin-token` command generates the token, and writes a request to the data folder. The request holds the
+//! token's hash and is encrypted with the root key. The running node decrypts the request, commits an audit record and
+//! the token, and writes the result to the same folder. None of this is reachable over the network.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -153,7 +153,7 @@ async fn answer(node: &NodeContext, data_dir: &Path) -> anyhow::Result<()> {
     Ok(files::write(&data_dir.join(RESULT), &serde_json::to_vec(&outcome)?)?)
 }
 
-/// Removes the request, and returns it if it is recent and was encrypted with the root key.
+/// Deletes the request file. Returns the request, unless it has expired or was not encrypted with the root key.
 fn take_request(data_dir: &Path, root: &dyn KeyProvider, now: Stamp) -> anyhow::Result<Request> {
     let path = data_dir.join(REQUEST);
     let bytes = fs::read(&path);
@@ -206,9 +206,9 @@ async fn mint(node: &NodeContext, request: &Request) -> anyhow::Result<()> {
         former: None,
         external: false,
     };
-    // A new leader gives its first entries the last timestamp in the log, not the current time. The token's lifetime
-    // counts from its entry's timestamp, so after a long outage a new token can already be expired. Repeat the
-    // proposal until the token is valid.
+    // A new leader stamps its first entries with the last timestamp in the log, not with the current time. A token's
+    // lifetime starts at the timestamp of its entry, so after a long outage a new token can already be expired.
+    // Repeat the proposal until the token is valid.
     while Instant::now() < deadline {
         propose(Command::MintToken(order.clone())).await?;
         let published = node.consensus.published();

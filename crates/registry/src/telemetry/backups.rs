@@ -1,4 +1,4 @@
-//! The metrics of tenants' backups, drills and WAL archives, summed by group.
+//! The metrics of tenants' backups, drills (test restores) and WAL archives, summed by group.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ pub const JUMP_MIN_MICROS: i64 = 5_000_000;
 pub const NEAR_MICROS: i64 = 3_600_000_000;
 /// The check begins this many segments before the segment in which replay stopped.
 pub const SEGMENTS_BEFORE: u64 = 2;
-/// The maximum number of segments that are read after the clock has passed the target.
+/// The maximum number of segments that are read after the transaction times have passed the target.
 const SEGMENTS_AFTER: u64 = 128;
 const JUMPS_MAX: usize = 64;
 
@@ -117,8 +117,9 @@ pub struct Check {
     skipped: Option<Skipped>,
     /// The jumps near the target.
     jumps: Vec<Jump>,
-    /// Whether a prepared transaction was seen. `pg_waldump` prints the name of such a transaction unescaped, so the
-    /// name could imitate a record. The records then cannot be trusted to extend the replay.
+    /// Whether a prepared transaction was seen. `pg_waldump` prints the name of such a transaction unescaped, so a
+    /// crafted name could look like a WAL record. The parsed records then cannot be trusted, so the replay is not
+    /// extended.
     has_prepared: bool,
 }
 
@@ -158,9 +159,9 @@ impl Check {
 
     /// The position of the last transaction to include, if replay should continue.
     ///
-    /// Replay continues only if every skipped transaction is dated after the last replayed transaction. This condition
-    /// ensures that the user can still get the result of the first replay, by restoring to a time just before the
-    /// earliest skipped transaction.
+    /// A skipped transaction is dated before the target, but was not replayed. Replay continues only if every skipped
+    /// transaction is dated after the last replayed transaction. The user can then still get the result of the shorter
+    /// replay, by restoring to a time just before the earliest skipped transaction.
     pub fn replay_to(&self) -> Option<u64> {
         let skipped = self.skipped.filter(|_| !self.has_prepared)?;
         let is_in_order = self.last_replayed.is_none_or(|last| last < skipped.earliest);
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_covers_an_hour() {
+    fn only_the_hour_around_the_target_is_checked() {
         assert!(check(&[90, 9_000, 12_000]).wants_segment());
         assert!(!check(&[90, 101, 3_702]).wants_segment());
         // The limit on segments applies only after the clock has passed the target. Until then, any further segment

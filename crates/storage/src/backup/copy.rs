@@ -1,4 +1,5 @@
-//! Copies a backup to a second store, and falls back to that store when a read from the first one fails.
+//! Copies a backup to a second store, which is called the copy. A read that fails in the first store falls back to the
+//! copy.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +20,7 @@ const PARTS_IN_FLIGHT: usize = 2;
 pub(super) struct Fallback {
     /// Opened on first use, so that an unreachable second store does not delay reads from the first.
     repository: Shared<BoxFuture<'static, Result<Repository, StoreError>>>,
-    /// The error that caused the first fallback. Once it is set, reads try the copy first.
+    /// The error that first caused a fallback. Once this error is set, every read starts with the copy.
     cause: OnceLock<StoreError>,
     /// Whether the first store could not be opened. If so, only the copy is read, and `cause` is reported as the first
     /// store's error.
@@ -83,8 +84,8 @@ impl Repository {
             return Ok(());
         }
         let copied = self.copy_objects(backup, to).await;
-        // Expiry deletes the original backup first, and its copy second. If the backup expired while it was being
-        // copied, expiry may have missed the new objects, so delete them here.
+        // An expired backup is deleted from the first store, and then from the copy. If this backup expired while it
+        // was being copied, that deletion may have missed the new objects, so delete them here.
         let name = self.name(backup, KIND);
         if get(&self.store, &name).await?.is_none() {
             delete(&to.store, &to.tenant, backup).await?;
@@ -145,7 +146,8 @@ pub async fn holds(store: &Store, tenant: &str, backup: &str) -> Result<bool, St
     }
 }
 
-/// Prepares a new copy, so that [`check_mounted`](super::check_mounted) passes even while the copy is empty.
+/// Prepares a store for use as a copy, so that [`check_mounted`](super::check_mounted) passes even while the store is
+/// empty.
 pub async fn start_copy(store: &Store) -> Result<(), StoreError> {
     let Some(folder) = store.folder().map(|folder| folder.join(ROOT)) else {
         return Ok(());

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_marker_is_understood() {
+    fn only_a_well_formed_marker_is_parsed() {
         assert_eq!(parse(b"deleted 17\n"), Some(Deletion { is_erased: false, micros: 17 }));
         assert_eq!(parse(b"erased 17\n"), Some(Deletion { is_erased: true, micros: 17 }));
         for line in ["", "deleted", "deleted soon", "moved 17"] {

@@ -1,5 +1,5 @@
-//! Reads and writes the key objects in a store: each tenant's key, which is encrypted under the root key, and the
-//! encrypted key ring.
+//! Reads and writes the tenants' keys and the key ring in a store. Each tenant's key is encrypted under the root key.
+//! The key ring is encrypted too.
 
 use object_store::ObjectStoreExt;
 
@@ -56,8 +56,9 @@ pub async fn read_ring(store: &Store, wal_key: u64) -> Result<Option<bytes::Byte
     get(store, &ring_name(wal_key)).await
 }
 
-/// Writes the key ring to the object that is named after `wal_key`. If all WAL keys shared one object, a registry
-/// restored from an older backup would overwrite it with a ring that lacks the newer keys.
+/// Writes the key ring to the object that is named after `wal_key`. Each WAL key has its own object. With one shared
+/// object, a registry that was restored from an older backup would overwrite the ring, and the newer keys would be
+/// lost.
 pub async fn write_ring(store: &Store, wal_key: u64, ring: &[u8]) -> Result<(), StoreError> {
     put(store, &ring_name(wal_key), ring.to_vec()).await
 }

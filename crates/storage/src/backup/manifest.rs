@@ -25,7 +25,7 @@ pub struct Manifest {
     pub schema_version: u32,
     /// The tables, sorted by name. They are read in the same snapshot as the dump.
     pub tables: Vec<Table>,
-    /// `None` in a backup of release 0.1.
+    /// `None` if the backup was taken by release 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
     pub parts: Parts,
@@ -45,8 +45,8 @@ pub struct Contents {
     pub definitions: Vec<Definition>,
     pub rows: Vec<RowSet>,
     pub large_objects: Digest,
-    /// The relations whose computed values could not be read, so that a restore must recompute them. Each is a
-    /// materialized view or a table with generated columns.
+    /// The relations whose computed values could not be read. A restore must recompute those values. Each relation is
+    /// a materialized view or a table with generated columns.
     pub recomputed: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ pub struct Definition {
 /// The rows of a table, of a partitioned table with all its partitions, or of a materialized view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowSet {
-    /// With its schema, quoted for SQL.
+    /// The schema-qualified name, quoted for SQL.
     pub name: String,
     pub is_view: bool,
     /// The columns that were hashed, in hashing order.
@@ -72,7 +72,7 @@ pub struct RowSet {
     /// The id of an extra block, appended to the dump, that holds the rows with their computed values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<i64>,
-    /// The dump's entries that a restore skips because `block` replaces them.
+    /// The entries of the dump that `block` replaces. A restore skips these entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaces: Vec<i64>,
 }
@@ -86,7 +86,7 @@ pub struct Digest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// With its schema, quoted for SQL.
+    /// The schema-qualified name, quoted for SQL.
     pub name: String,
     pub rows: u64,
     /// An order-independent hash of the table's rows. It is used when a tenant moves from or to an agent of release

@@ -7,8 +7,8 @@
 //! tenants/TENANT/BACKUP/ATTEMPT/00000000    8 MiB of the dump, compressed with zstd and then encrypted
 //! tenants/TENANT/BACKUP/manifest            written last and only once: it commits the backup
 //! ```
-//! Every object of a backup is encrypted with its own name as associated data, and the manifest counts the parts. So an object that
-//! is changed, truncated, moved or missing is detected.
+//! When an object of a backup is encrypted, its name is used as the associated data. A changed, truncated or moved
+//! object therefore fails to decrypt. The manifest holds the number of parts, so a missing part is detected too.
 
 pub mod clock;
 mod copy;
@@ -58,7 +58,7 @@ impl Repository {
         }
     }
 
-    /// Also reads backups that were encrypted with this key.
+    /// Adds a key for reading, so that the repository can also read backups that were encrypted with `key`.
     pub fn with_other_key(mut self, key: &[u8; 32]) -> Repository {
         self.other_keys.push(EnvelopeKey::new(key));
         self
@@ -113,7 +113,7 @@ pub async fn missing(store: &Store, what: &str) -> StoreError {
     }
 }
 
-/// Fails if the store is a folder without any backups. Call it only for a store that should hold some.
+/// Fails if the store is a folder without any backups. Call it only for a store that should hold backups.
 pub fn check_mounted(store: &Store) -> Result<(), StoreError> {
     match store.folder() {
         Some(folder) if !folder.join(ROOT).exists() => Err(empty("backups")),

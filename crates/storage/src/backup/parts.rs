@@ -15,7 +15,7 @@ pub(super) const PART_BYTES: usize = 8 << 20;
 const PARTS_IN_FLIGHT: usize = 2;
 const ZSTD_LEVEL: i32 = 3;
 
-/// The parts that one attempt has written.
+/// The parts that were written by one attempt to take a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
     /// The attempt's id. It is random, so that two attempts never write the same object.

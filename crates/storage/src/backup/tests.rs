@@ -174,7 +174,7 @@ async fn a_write_racing_an_unmount_fails_or_reaches_the_store() {
 }
 
 #[tokio::test]
-async fn a_failed_write_names_the_folder() {
+async fn the_error_of_a_failed_write_includes_the_path() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("file"), "").unwrap();
     let error = store(folder.path()).put_text("file/a b#%", "").await.unwrap_err();

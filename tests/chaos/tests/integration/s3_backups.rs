@@ -89,7 +89,7 @@ impl BackupFixture {
         Ok(tokio::task::spawn_blocking(move || command.output()).await??)
     }
 
-    /// Checks that no node logged a key.
+    /// Checks that no node logged an S3 key.
     fn hush(&self) -> Result<()> {
         for node in self.fleet.nodes() {
             let log = std::fs::read_to_string(node.log())?;

@@ -32,7 +32,8 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
     user.fails(&too_early, 4, "an old registry node")?;
     ensure!(!at("other").exists());
 
-    // These rows are newer than the base backup, and than the archive's end in the registry's backup.
+    // These rows are newer than the base backup. They also lie beyond the end of the WAL archive as recorded in the
+    // registry's backup.
     for (slug, rows) in TENANTS {
         fill(&user, slug, rows)?;
     }
@@ -79,7 +80,7 @@ fn one_command_brings_every_tenant_back_from_a_moved_store() -> Result<()> {
 }
 
 #[test]
-fn a_second_loss_before_the_new_group_has_backups_loses_no_tenant() -> Result<()> {
+fn tenants_survive_a_second_machine_loss_before_the_new_group_has_backups() -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
     set_up(&user)?;
@@ -111,8 +112,9 @@ fn a_second_loss_before_the_new_group_has_backups_loses_no_tenant() -> Result<()
         has_rows(&user, slug, rows)?;
     }
 
-    // The alert about a silent agent has a grace period. Stop the new agent and wait for its alert. The lost groups'
-    // agents have been silent for longer, so their alerts would be open by then.
+    // The agents of the lost groups must not cause an `AgentSilent` alert. That alert has a grace period, so stop the
+    // new agent and wait for its alert. The lost agents have been silent for longer, so any alert about them would be
+    // open by then.
     let agent = fs::read_to_string(at("home/reeve-agent.pid"))?;
     run(Command::new("sh").args(["-c", &format!("kill {}", agent.trim())]))?;
     let problems = wait("the alert about the stopped agent", || {
@@ -126,7 +128,7 @@ fn a_second_loss_before_the_new_group_has_backups_loses_no_tenant() -> Result<()
 }
 
 #[test]
-fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> Result<()> {
+fn after_a_gap_in_the_wal_the_suggested_command_recovers_the_tenants() -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
     set_up(&user)?;
@@ -136,7 +138,8 @@ fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> 
     for (slug, rows) in TENANTS {
         fill(&user, slug, rows)?;
     }
-    // The second segment will be missing. The advised time also leaves out the last commit of the first segment.
+    // Archive two segments with one extra commit each. The second segment is deleted below, which leaves a gap. The
+    // failed recovery then suggests a time that also excludes the last commit of the first segment.
     for _ in 0..2 {
         sql(&user, "cho-ray", "SELECT txid_current()")?;
         archive_wal(&user, "instances")?;
@@ -163,7 +166,8 @@ fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> 
     let mut choices = text(&failed["tenants"][1]["next"]).lines();
     let advised = choices.find_map(|line| line.split_once(": reeve ")).context("no command is advised")?.1;
     user.ok(advised)?;
-    // This recovery has no tenants, and replaces the registry's record of the recovery that had them.
+    // Repeat the command. This run has no tenants left to recover, and its record in the registry replaces the record
+    // of the previous run.
     user.ok(advised)?;
     let report = user.json(&recover)?;
     ensure!(states(&report) == ["recovered"; 2], "{report}");
@@ -177,7 +181,7 @@ fn the_command_that_is_advised_after_a_gap_in_the_wal_recovers_the_tenants() -> 
 }
 
 #[test]
-fn tenants_are_named_and_reclaimed_if_the_registrys_backup_has_none() -> Result<()> {
+fn tenants_missing_from_the_registry_backup_are_listed_and_can_be_reclaimed() -> Result<()> {
     let dir = test_folder()?;
     let (user, at) = (User(dir.path()), |name: &str| dir.path().join(name));
     set_up_machine(&user, "store")?;
@@ -257,8 +261,8 @@ pub fn set_up(user: &User) -> Result<Vec<Value>> {
     create_tenants(user)
 }
 
-/// Sets up a machine in `home`, with a copy of the root key in `pasted.key`, and the schema channel `app`. `store` is
-/// the store's URL, followed by a bucket's options.
+/// Sets up a machine in `home`, copies the root key to `pasted.key`, and creates the schema channel `app`. `store` is
+/// the store's URL. For a bucket, the S3 options follow the URL.
 fn set_up_machine(user: &User, store: &str) -> Result<()> {
     let (_, options) = machine()?;
     let key = user.json(&format!("setup --store {store} {options}"))?["root_key"].take();
@@ -284,7 +288,7 @@ fn create_tenants(user: &User) -> Result<Vec<Value>> {
     Ok(ids)
 }
 
-/// Waits until a dry run of the command `recover` lists the tenants and the service. The old machine must be running.
+/// Waits until a dry run of `recover` lists the tenants and the service `portal`. The old machine must be running.
 fn wait_for_registry_backup(user: &User, recover: &str) -> Result<()> {
     wait("a registry backup with the tenants and the service", || {
         let output = user.command(&format!("{recover} --dry-run -o json"))?.output()?;
@@ -295,7 +299,7 @@ fn wait_for_registry_backup(user: &User, recover: &str) -> Result<()> {
     })
 }
 
-/// Inserts those of the numbers from 1 to `rows` that the tenant's table lacks.
+/// Inserts the numbers from 1 to `rows` into the tenant's table. Skips numbers that are already there.
 pub fn fill(user: &User, tenant: &str, rows: u32) -> Result<()> {
     let missing = format!("SELECT generate_series(1, {rows}) EXCEPT SELECT number FROM patient");
     sql(user, tenant, &format!("INSERT INTO patient {missing}"))?;
@@ -349,7 +353,8 @@ fn server_problems(user: &User) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// The node's port, and the options for a machine in the folder `home` whose ports are free.
+/// Picks free ports. Returns the node's port, and the options for a machine that uses those ports and the folder
+/// `home`.
 fn machine() -> Result<(u16, String)> {
     let ports = free_ports(40)?;
     let first = ports.windows(14).position(|some| some[13] == some[0] + 13).context("no adjacent ports")?;

@@ -1,4 +1,4 @@
-//! Tests a machine whose node and agent are reverted to a snapshot together.
+//! Tests a machine that is reverted to a disk snapshot. The snapshot covers both the registry node and the agent.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +13,7 @@ use crate::setup::User;
 const TENANT: &str = "cho-ray";
 
 #[test]
-fn a_replay_after_a_second_revert_follows_the_archive_that_the_registry_has_forgotten() -> Result<()> {
+fn replay_after_a_second_revert_uses_an_archive_that_is_newer_than_the_snapshot() -> Result<()> {
     let dir = test_folder()?;
     let user = User(dir.path());
     set_up(&user)?;
@@ -44,7 +44,7 @@ fn a_replay_after_a_second_revert_follows_the_archive_that_the_registry_has_forg
     wait("the rows of a time in the forgotten archive", || has_rows(&user, TENANT, 130))
 }
 
-/// Waits until the group writes an archive that has a base backup and is not in `former`. Returns the archive's folder.
+/// Waits until the group's current WAL archive has a base backup and is not in `former`. Returns the archive's folder.
 fn new_archive(user: &User, former: &[&str]) -> Result<String> {
     wait("a base backup in a new archive", || {
         let listed = user.json("backup base ls")?;
@@ -58,7 +58,8 @@ fn new_archive(user: &User, former: &[&str]) -> Result<String> {
 
 /// Fills the tenant's table up to `rows` rows, and waits until the archive in `folder` has them.
 fn write_and_archive(user: &User, rows: u32, folder: &str) -> Result<()> {
-    // The server may still be starting. After a resume, the agent also ends the tenant's sessions once.
+    // Retry, because the server may still be starting. After `group resume`, the agent also ends the tenant's
+    // sessions once.
     wait("the new rows", || fill(user, TENANT, rows))?;
     archive_wal(user, folder)
 }
@@ -93,7 +94,7 @@ fn start(user: &User) -> Result<()> {
         let script = format!(r#"nohup "$0" --config "$1" >>{name}.log 2>&1 & echo $! >{name}.pid"#);
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(script).arg(program(name)?).arg(home.join(config)).current_dir(&home);
-        // Other programs may fill this machine's disk.
+        // Lower the agent's minimum of free disk space, because other programs may fill this machine's disk.
         run(shell.env("REEVE_AGENT_HEALTH__MIN_FREE_DISK", "1MB"))?;
     }
     Ok(())

@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::*;
 
-/// Every number counts as valid here. The state machine checks the number only after it has looked up the tenant,
-/// group or region, and the samples fail at that lookup.
+/// Every number counts as valid here. The state machine looks up the tenant, group or region before it checks the
+/// number. The sample requests already fail at that lookup, so the number is never checked.
 const COUNT: FieldKind = FieldKind::Number(|_| true);
 const INTERVAL: FieldKind = FieldKind::Length(is_length);
 const KEY: FieldKind = FieldKind::Text(|text| is_visible(text, 1, 1024));

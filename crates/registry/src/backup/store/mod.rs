@@ -37,7 +37,7 @@ const MARK_FORMAT: u32 = 1;
 const MARK_BYTES_MAX: u64 = 64 << 10;
 
 /// The start of a backup period, in milliseconds since 1970. Each slot has at most one complete backup. Automatic
-/// backups have no fixed period, so any millisecond can be their slot.
+/// backups (`backup.automatic`) have no fixed period, so the slot of an automatic backup can be any millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(pub u64);
 
@@ -62,7 +62,7 @@ pub struct CompletionMarker {
     pub cluster_id: String,
     pub file: String,
     pub bytes: u64,
-    /// The same sum that `snapshot verify` prints.
+    /// The backup's checksum, as `snapshot verify` prints it.
     pub sha256: String,
     pub revision: u64,
     pub saved_ms: u64,
@@ -245,7 +245,8 @@ impl BackupStore {
         let Err(error) = put.await else {
             return Ok(true);
         };
-        // Either another node created the marker, or this node did and the response was lost.
+        // The marker may exist despite the error. Another node may have created it, or this node's request may have
+        // succeeded although the response was lost.
         match self.marked(slot).await? {
             Some(found) => Ok(found == *mark),
             None => Err(error.into()),

@@ -66,8 +66,8 @@ impl ObjectNames {
     }
 }
 
-/// Parses the name of any cluster's marker. A restore uses this function to find the newest backup without knowing the
-/// cluster.
+/// Parses the name of a completion marker, whichever cluster wrote it. A restore uses this function to find the newest
+/// backup without knowing the cluster's name or id.
 pub fn mark_of_any(name: &str) -> Option<(String, Slot)> {
     let (cluster, at) = name.strip_suffix(MARK)?.rsplit_once('-')?;
     Some((cluster.to_owned(), slot(at)?))

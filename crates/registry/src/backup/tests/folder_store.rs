@@ -138,7 +138,7 @@ async fn the_newest_backup_in_a_folder_is_found_without_a_node() {
 }
 
 #[tokio::test]
-async fn the_backups_of_a_restored_cluster_replace_those_of_the_lost_one() {
+async fn find_prefers_the_restored_cluster_to_the_lost_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mark = |id: &str, slot: u64, revision: u64| {
         let marker = CompletionMarker {
@@ -159,7 +159,8 @@ async fn the_backups_of_a_restored_cluster_replace_those_of_the_lost_one() {
     mark("lost", 1_000, 70);
     mark("restored", 2_000, 1_000_071);
     assert_eq!(find().await.unwrap().name(), "restored.snapshot");
-    // The first cluster still runs, so the restore was only a rehearsal.
+    // The cluster "lost" writes another backup, so it is still running and the restore was only a rehearsal. `find`
+    // then refuses to choose between the two clusters.
     mark("lost", 3_000, 71);
     mark("restored", 4_000, 1_000_072);
     assert!(find().await.err().unwrap().to_string().contains("several clusters"));

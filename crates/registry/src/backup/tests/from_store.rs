@@ -51,12 +51,13 @@ async fn a_moved_store_is_restored_from_its_newest_intact_backup() {
     let refused = read(&folder, [9; 32], Value::Null).await.unwrap_err();
     assert!(refused.contains("was encrypted with root key"), "{refused}");
 
-    // Only an archive with a finished base backup counts.
+    // Create two WAL archives. Only vn-1.7.0 gets a finished base backup, so the recovery must ignore vn-2.8.0.
     for archive in ["vn-1.7.0", "vn-2.8.0"] {
         put(&folder, &format!("instances/{archive}/archive/reeve/15-1/0000000100000000/segment.zst"), b"");
     }
     put(&folder, "instances/vn-1.7.0/backup/reeve/20260101-000000F/backup.manifest", b"");
-    // A backup with a completion marker is named by its own file.
+    // Add a damaged backup that has a completion marker. The note about the damage must name the backup's file, not
+    // the marker.
     let marked = "hospital-c-1-1764000002000-r10-n1-0000000a.snapshot";
     let marker = json!({
         "format": 1, "cluster_id": "c-1", "file": marked, "bytes": 0, "sha256": "", "revision": 10,

@@ -19,7 +19,7 @@ fn golden() -> PathBuf {
 }
 
 #[tokio::test]
-async fn every_format_verifies_and_a_supported_cluster_version_restores() {
+async fn the_golden_file_is_valid_and_only_a_supported_cluster_version_is_restored() {
     let file = golden();
     if !file.exists() && std::env::var_os("UPDATE").is_some() {
         fs::write(&file, TestRegistry::busy().save()).unwrap();
@@ -79,7 +79,7 @@ async fn every_format_verifies_and_a_supported_cluster_version_restores() {
     assert_eq!(missing, None);
     assert_eq!((state.revision.0, state.regions.len()), (made.revision, before.regions.len()));
     let cipher = std::sync::Arc::new(ArchiveCipher::new(sealer));
-    // Open a copy, because the restore's archive thread may still hold the lock.
+    // Open a copy of the archive, because a thread that the restore started may still hold the archive's lock.
     let copy = dir.path().join("archive");
     copy_folder(&data.join("archive"), &copy);
     let archive = Archive::open(copy, cipher).unwrap();

@@ -42,7 +42,8 @@ fn a_flipped_bit_is_located_even_without_the_key() {
         flipped[byte] ^= 1 << (byte % 8);
         match check(flipped.as_slice(), None, &mut |_| Ok(())) {
             Err(BackupError::NoSnapshot(_)) => assert!(byte < 8, "byte {byte}"),
-            // The reported offset is the start of the damaged frame, even if the flip made its length larger.
+            // The reported offset is the start of the damaged frame, even if the flipped bit increased the frame's
+            // length field.
             Err(BackupError::Damaged { at, .. }) => {
                 let byte = byte as u64;
                 assert!(at <= byte && byte < at + (1 << 20), "damage at byte {byte} was reported at {at}");

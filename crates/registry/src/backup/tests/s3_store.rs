@@ -196,8 +196,8 @@ async fn the_metadata_service_is_asked_only_with_instance_role() {
     };
     tokio::spawn(axum::serve(listener, metadata).into_future());
 
-    // Opening normally fails, because no keys are configured. If the environment has AWS keys, opening succeeds, but
-    // the test server rejects those keys.
+    // `open` usually fails here, because no keys are configured. If the environment has AWS keys, `open` succeeds,
+    // but the test server rejects those keys.
     if let Ok(store) = BackupStore::open(URL, &s3, "hospital", ID) {
         store.inventory().await.map(drop).unwrap_err();
     }
@@ -293,7 +293,7 @@ async fn a_large_backup_uses_multipart_and_leaves_no_open_upload() {
     assert!(server.requests().iter().any(|request| request.contains("partNumber=3")));
     assert_eq!(server.uploads(), [""; 0]);
 
-    // If a part always fails, the upload is aborted at once.
+    // If every attempt to upload one part fails, the whole upload is aborted at once.
     server.fail(Rule::each("PUT", "partNumber=2", Fault::Cut { after: 1_000 }));
     keep_world(large(), &store, SECOND, 1, false).await.unwrap_err();
     assert_eq!(server.uploads(), [""; 0]);

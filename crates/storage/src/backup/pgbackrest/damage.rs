@@ -7,14 +7,14 @@ use crate::backup::wal::Segment;
 
 /// `ChecksumError`, `FormatError` and `CryptoError`: a file was read, but is not as it was written.
 const BAD_CONTENT: [i32; 3] = [26, 29, 95];
-/// `FileOpenError`, `FileReadError` and `FileMissingError`. pgBackRest also uses these codes for the folder that it
-/// restores into, and for a broken connection to a bucket.
+/// `FileOpenError`, `FileReadError` and `FileMissingError`. These codes do not prove damage. pgBackRest also uses them
+/// for errors in the destination folder, and for a broken connection to a bucket.
 const BAD_FILE: [i32; 3] = [41, 42, 55];
 
 /// Whether a failed restore points to a damaged base backup. `errors` is pgBackRest's standard error.
 ///
-/// A store that is unmounted during the restore also loses its files. So before recording the damage, check that the
-/// repository can still be read.
+/// Files also appear to be missing if the store is unmounted during the restore. Before recording the damage, the
+/// caller must therefore check that the repository can still be read.
 pub fn is_damage(exit_code: Option<i32>, errors: &str) -> bool {
     let names_backup_file = || errors.contains(&format!("/backup/{STANZA}/"));
     exit_code
@@ -28,13 +28,13 @@ pub fn unreadable_segment(log: &str) -> Option<Segment> {
     log.lines().filter(is_bad_content).flat_map(named_segments).next()
 }
 
-/// The segments whose files a line of pgBackRest's output names.
+/// The segments whose file names appear in a line of pgBackRest's output.
 fn named_segments(line: &str) -> impl Iterator<Item = Segment> {
     line.split([' ', '\'', ':']).flat_map(super::segments)
 }
 
-/// The command that reads every base backup and WAL segment. Retries are off, because pgBackRest would wait 15 s for
-/// each of the hundreds of files in an unreadable bundle.
+/// The command that reads every base backup and WAL segment. Retries are off, because pgBackRest packs hundreds of
+/// files into one bundle. If a bundle is unreadable, retries would cost 15 s for each of its files.
 pub const VERIFY: [&str; 4] = ["verify", "--output=text", "--verbose", "--job-retry=0"];
 
 /// The result of [`VERIFY`]. The command exits with 0 even if it finds damage, and does not notice a missing segment.
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_is_told_from_an_outage_and_a_full_disk() {
+    fn damage_is_distinguished_from_an_outage_and_a_full_disk() {
         for (code, errors, expected) in [
             (95, "unable to flush", true),
             (26, "error restoring '/scratch/data/base/5/16384': actual checksum", true),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_segment_is_told_from_an_outage() {
+    fn an_unreadable_segment_is_distinguished_from_an_outage() {
         let log = |error: &str| {
             format!(
                 "ERROR: [042]: unable to get 000000010000000000000005:\n       \
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_backup_that_verify_calls_valid_is_intact() {
+    fn a_backup_is_intact_only_if_its_status_is_valid() {
         let output = "P01   INFO: invalid checksum '15-1/0000000100000000/000000010000000000000005-fdc1.zst'\n\
             P01   INFO: invalid result 15-1/0000000100000000/000000010000000000000006-804e.zst: [95] raised\n\
             stanza: reeve\nstatus: error\n  \

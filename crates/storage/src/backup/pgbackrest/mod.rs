@@ -58,7 +58,7 @@ pub fn segments(files: &str) -> impl Iterator<Item = Segment> {
     files.lines().filter_map(segment)
 }
 
-/// The start of an error, on one line. pgBackRest's dump of the HTTP exchange, which follows `***`, is omitted.
+/// Shortens an error message to one line. Omits the HTTP request and response, which pgBackRest prints after `***`.
 pub fn summary(error: &str, chars_max: usize) -> String {
     let start = error.split("***").next().unwrap_or_default();
     let words = start.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -34,7 +34,7 @@ pub fn restore_command(pgbackrest: &str) -> String {
     format!("{pgbackrest} --pg1-path=\"$(pwd -P)\" archive-get %f %p || exit $(($? == 1 ? 1 : 255))")
 }
 
-/// Whether the server accepts sessions. Without hot standby, it does so only after its recovery.
+/// Whether the server accepts sessions. Without hot standby, a server accepts sessions only after recovery has ended.
 pub fn is_ready(data_dir: &Path) -> bool {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
     text.lines().nth(7).is_some_and(|status| status.trim() == "ready")

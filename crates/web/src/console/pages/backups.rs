@@ -23,14 +23,14 @@ pub async fn list(visit: &Visit, tenant: &str) -> Result<v1::ListBackupsResponse
     Ok(BackupServiceClient::new(visit.channel()).list_backups(read(request)).await?.into_inner())
 }
 
-/// The tenant's most recently replaced database, which is kept for a while. Undoing a restore brings this database
-/// back.
+/// A restore or a move replaces the tenant's database, and keeps the old database for a while. This returns the most
+/// recently replaced database, which an undo of the restore brings back.
 pub fn last_replaced(list: &v1::ListBackupsResponse) -> Option<&v1::ReplacedDatabase> {
     list.summary.as_ref()?.replaced.first()
 }
 
-/// Renders a button that undoes the tenant's last restore. An undo cannot bring back a database from another group. So
-/// there is no button if the replaced database is on another group, which happens after a move.
+/// Renders a button that undoes the tenant's last restore. There is no button if the replaced database is on another
+/// group, as it is after a move. An undo cannot bring back a database from another group.
 pub(super) fn undo_button(visit: &Visit, tenant: &v1::Tenant, list: &v1::ListBackupsResponse) -> Markup {
     let is_here =
         |kept: &&v1::ReplacedDatabase| tenant.placement.as_ref().is_some_and(|at| at.group == kept.group);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_verified_backup_is_offered_and_only_to_roles_that_may_restore() {
+    fn a_restore_link_needs_a_verified_backup_and_permission_to_restore() {
         let backup = |state: State, drill_time, load_failure_time| v1::Backup {
             state: state.into(),
             drill_time,

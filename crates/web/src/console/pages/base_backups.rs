@@ -1,4 +1,4 @@
-//! A group's base backups, and its last drill by time.
+//! Shows a group's base backups and its last "drill by time", which is a test of point-in-time restore.
 
 use reeve_domain::access::role::Action;
 use reeve_proto::v1;
@@ -13,7 +13,7 @@ use crate::console::visit::{Visit, local, read};
 /// The maximum number of rows in the table. The newest base backups come first.
 const ROWS_MAX: usize = 8;
 
-/// Shows the archive that the group writes.
+/// Shows the base backups in the group's current WAL archive.
 pub(super) async fn of_group(visit: &Visit, group: &str) -> Result<Markup, Status> {
     let request = v1::ListBaseBackupsRequest { group: group.to_owned(), read: local() };
     let response = BackupServiceClient::new(visit.channel()).list_base_backups(read(request)).await?;

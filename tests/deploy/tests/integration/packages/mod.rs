@@ -13,8 +13,7 @@ use self::systemd::with_packages;
 use crate::fixture::sandbox::{Sandbox, bind, clean_env};
 use crate::fixture::{back_up_and_restore, replicated, repo, run, text, three_voters, wait};
 
-/// The maximum number of `reeve` commands that the guide may need between installing the packages and having the first
-/// tenant.
+/// The maximum number of `reeve` commands in the guide, from the installed packages to the first tenant.
 const COMMANDS_MAX: usize = 12;
 const NO_CLUSTER: &str = "/etc/postgresql-common/createcluster.d/reeve-agent.conf";
 const POSTMASTER: &str = "head -n 1 /var/lib/reeve-agent/postgres/postmaster.pid";
@@ -28,8 +27,9 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         let packages = network.dir().join("packages");
         let mut hosts = (1..=3).map(boot).collect::<Result<Vec<_>>>()?;
         for host in &hosts {
-            // Unpack and configure in separate steps, as apt does. Between them apt configures PostgreSQL, which
-            // creates a cluster on port 5432 unless the `NO_CLUSTER` file is already in place.
+            // Unpack and configure in separate steps, as apt does. Between the two steps, apt configures the
+            // PostgreSQL package. That package creates a cluster on port 5432 unless the `NO_CLUSTER` file is already
+            // in place.
             host.sh("dpkg --unpack /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb")?;
             host.sh(&format!("grep -x 'create_main_cluster = false' {NO_CLUSTER}"))?;
             host.sh("dpkg --configure reeve reeve-registry reeve-agent")?;
@@ -136,7 +136,8 @@ fn reeve_dev_onboards_a_tenant(host: &Sandbox) -> Result<()> {
     host.sh(script).map(drop)
 }
 
-/// Runs the guide's commands for separate hosts. The test's stand-in for `ssh` enters a host's sandbox as root.
+/// Runs the guide's commands for an installation on several hosts. `ssh` is replaced with a shell function that enters
+/// a host's sandbox as root.
 fn follow_the_guide(laptop: &Sandbox, hosts: &[Sandbox]) -> Result<()> {
     let guide = fs::read_to_string(repo("docs/guides/install.md"))?;
     let block = guide.split("```sh\n").find(|block| block.starts_with("reeve cluster init"));

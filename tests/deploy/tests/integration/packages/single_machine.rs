@@ -10,14 +10,14 @@ use crate::fixture::{list, run, text, wait};
 const INSTALL: &str =
     "dpkg --install /packages/reeve_*.deb /packages/reeve-registry_*.deb /packages/reeve-agent_*.deb
     mkdir -p /home && useradd --create-home reeve-user";
-/// Runs the command that follows as sudo would, on a hardened host.
+/// A command prefix that imitates `sudo` on a hardened host.
 const SUDO: &str = "umask 077; SUDO_USER=reeve-user";
 const STORE: &str = "/mnt/backups/single";
 /// Each tenant and its number of rows.
 const TENANTS: [(&str, u32); 2] = [("acme", 100), ("globex", 250)];
 
 #[test]
-fn three_commands_give_a_tenant_and_one_command_recovers_it_on_another_machine() -> Result<()> {
+fn a_tenant_is_set_up_with_three_commands_and_recovered_on_another_machine() -> Result<()> {
     with_packages(|network, boot| {
         let old = boot(1)?;
         old.sh(INSTALL)?;
@@ -83,8 +83,8 @@ fn wait_for_base_backup(host: &Sandbox, group: &str) -> Result<()> {
     })
 }
 
-/// Waits until the store has the current WAL segment, and a registry backup with the service `portal`. That service
-/// was enrolled after the tenants were created, so the backup has the tenants too.
+/// Waits until the store has the current WAL segment and a registry backup that includes the service `portal`. That
+/// service was enrolled after the tenants were created, so the backup includes the tenants too.
 fn wait_until_the_store_has_everything(host: &Sandbox) -> Result<()> {
     let switched = host.sh("setpriv --reuid postgres --regid postgres --clear-groups \
          reeve-agent --config /etc/reeve/agent.toml psql --reason test -- \

@@ -25,7 +25,7 @@ const NEXT_LARGE_OBJECTS: &str = "SELECT oid::bigint FROM pg_largeobject_metadat
 pub struct Source<'a> {
     pub manifest: Option<&'a Manifest>,
     pub recorded: Option<&'a Contents>,
-    /// The number of rows that were loaded, if they were masked. Masked rows cannot be compared with the backup, so
+    /// For a masked restore, the number of rows that were loaded. Masked rows cannot be compared with the backup, so
     /// this comparison does not notice a missing row. The restore itself reports any row that it could not insert.
     pub masked_rows: Option<u64>,
 }
@@ -165,8 +165,9 @@ async fn compare_hashes(
         }
         let mut found = hash_rows(snapshot, relation, set, progress).await?;
         if !uses_query && found.count == set.digest.count && found.hash != set.digest.hash {
-            // Newer backups are dumped with `--quote-all-identifiers`, which also quotes the values of types such as
-            // regclass. The hash of the unquoted values did not match, so try again with quoting.
+            // The hash did not match, but the cause may be quoting. Newer backups are dumped with
+            // `--quote-all-identifiers`, which also quotes the values of types such as regclass. Hash the rows again
+            // with that quoting.
             let quote = sqlx::raw_sql("SET LOCAL quote_all_identifiers = on");
             quote.execute(&mut snapshot.session).await?;
             found = hash_rows(snapshot, relation, set, progress).await?;

@@ -85,7 +85,7 @@ impl Differences {
             )
         } else if self.of_rows.lines.is_empty() {
             format!(
-                "To continue with these differences, repeat the command with {flag}. Differing rows still fail"
+                "To continue with these differences, repeat the command with {flag}. The rows must still match"
             )
         } else {
             format!(
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn accepting_definitions_does_not_accept_rows() {
+    fn row_differences_are_refused_when_only_definition_differences_are_accepted() {
         let (mut differences, mut later) = (Differences::default(), Differences::default());
         differences.add("extension postgis", "could not be created");
         differences.add("table place", "could not be created");

@@ -146,8 +146,9 @@ pub const TABLE_LOCKED: &str = "TABLE_LOCKED";
 /// Watches for a deadlock, and returns only if it finds one.
 ///
 /// In this deadlock, `pg_dump` waits for a tenant's statement such as `TRUNCATE`. That statement waits for the session
-/// `pid`, which holds the snapshot. The agent keeps that session open until `pg_dump` ends. PostgreSQL cannot see this
-/// last dependency, so it does not break the deadlock, and the tenant's other statements queue up.
+/// `pid`, which holds the snapshot. The agent keeps that session open until `pg_dump` ends. PostgreSQL does not know
+/// that the agent is waiting for `pg_dump`, so it does not detect the deadlock. Meanwhile, the tenant's other
+/// statements queue up.
 pub async fn deadlock(server: &Server, database: &str, pid: i32) -> Error {
     let query = "SELECT EXISTS (SELECT FROM pg_stat_activity a, unnest(pg_blocking_pids(a.pid)) AS ahead \
         WHERE datname = $1 AND usename = $2 AND wait_event_type = 'Lock' AND $3 = ANY (pg_blocking_pids(ahead)))";
@@ -162,7 +163,7 @@ pub async fn deadlock(server: &Server, database: &str, pid: i32) -> Error {
     }
 }
 
-/// An open transaction of the dump role, in which no table can be dropped or rewritten.
+/// An open transaction of the dump role. Its locks keep other sessions from dropping or rewriting any table.
 pub struct Snapshot {
     pub session: PgConnection,
     options: PgConnectOptions,
@@ -264,7 +265,7 @@ impl Snapshot {
             }
         }
         versions.sort();
-        // If a version is missing from the ledger, ignore all later versions.
+        // If the migration history has a gap, ignore all versions after the gap.
         let unbroken = (1..).zip(&versions).take_while(|(place, (number, _))| place == number).count();
         versions.truncate(unbroken);
         let sum = versions.iter().fold(Sha256::new(), |sum, (_, file)| sum.chain_update(file));

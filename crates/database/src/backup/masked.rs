@@ -61,8 +61,8 @@ pub async fn check(
 impl Plan {
     /// Builds the plan. Fails unless every column of the dump has a suitable rule.
     ///
-    /// If a sequence fills a hashed column, this also raises the value in the sequence's `setval` entry, so that new
-    /// ids cannot collide with masked ids.
+    /// If a column is masked by hashing and gets its values from a sequence, this function also raises the value in
+    /// the dump's `setval` call for that sequence. New ids then cannot collide with masked ids.
     pub async fn new(
         mut masker: Masker,
         session: &mut PgConnection,

@@ -87,7 +87,7 @@ impl Program {
 
 impl Failure {
     fn observe(&mut self, line: &str, names: &Names) {
-        // A line that does not begin with the program's name continues a message from the server.
+        // Skip lines that do not begin with the program's name. They are the continuation of a server message.
         let own = line.trim_end().split_once(": ");
         let Some((_, text)) = own.filter(|(program, _)| program.starts_with("pg_")) else {
             return;

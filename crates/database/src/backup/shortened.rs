@@ -1,5 +1,5 @@
-//! Finds tables whose data file has lost its end on disk. This module calls such a table truncated. A dump of the
-//! table succeeds and silently lacks the lost rows, and no checksum fails.
+//! Finds tables whose data file was truncated on disk. This damage is easy to miss: no checksum fails, and a dump of
+//! the table succeeds but lacks the lost rows.
 //!
 //! PostgreSQL's statistics are a cheap way to find suspect tables, but they may be out of date. A suspect counts as
 //! truncated only if an index entry points beyond the file's end. The index is read as the unprivileged dump role,
@@ -23,8 +23,9 @@ const DROPPED: [&str; 3] = ["3F000", "42P01", "42703"];
 /// A table's OID, name and file path, and an `ORDER BY` clause that matches one of the table's indexes.
 type Suspect = (i64, String, Option<String>, String);
 
-/// The names of truncated tables in a live database. On a standby, the result is empty until a first backup has given
-/// the dump role access to the database.
+/// Returns the names of truncated tables in a live database. The check needs the dump role to have access to the
+/// database, and a standby cannot grant that access. On a standby, the result is therefore empty until the first
+/// backup has granted it.
 pub async fn in_database(server: &Server, database: &str, is_standby: bool) -> Result<Vec<String>, Error> {
     let mut admin = server.control(database).await?;
     let suspects: Vec<Suspect> = sqlx::query_as(SUSPECTS).fetch_all(&mut admin).await?;

@@ -2,7 +2,7 @@
 //! (`TENANT_new_…`), and a former database that a restore has replaced (`TENANT_old_…`).
 //!
 //! The tenant's logins cannot connect to a side database. Normally they are kept out because no HBA rule admits them.
-//! On a shared server, they are kept out because they lack the `CONNECT` privilege.
+//! On a server that Reeve shares with others, they are kept out because they lack the `CONNECT` privilege.
 //!
 //! A temporary login role loads the dump. That role is named after the side database, and has the privileges of the
 //! tenant's migration role.

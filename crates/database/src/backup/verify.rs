@@ -20,8 +20,8 @@ const INDEXES: &str = "SELECT c.oid::bigint, c.oid::regclass::text FROM pg_index
 
 /// Runs `amcheck` on every B-tree index, and returns how many passed.
 ///
-/// A superuser installs the extension for the duration of the check. The check itself runs in the loader's session,
-/// because it may call the tenant's functions.
+/// A superuser installs the extension for the duration of the check. The check itself may call the tenant's functions,
+/// so it runs in `session`, which has only the tenant's privileges.
 pub async fn indexes(
     server: &Server,
     side: &SideDatabase<'_>,

@@ -36,7 +36,7 @@ pub async fn a_dump_loads_with_the_same_rows_and_definitions(postgres: &Postgres
     assert!(String::from_utf8(sql).unwrap().contains("CREATE TABLE public.patient"));
 }
 
-/// Schemas that a plain dump and restore change in a way that has no effect.
+/// Definitions that differ slightly after a plain dump and restore. The differences are harmless.
 const CHANGED_BY_A_DUMP: [&str; 6] = [
     // The partition lacks its parent's defaults. `note` has a `DEFAULT NULL` of its own, which must stay.
     r#"CREATE DOMAIN dose AS int DEFAULT 7;
@@ -44,13 +44,13 @@ const CHANGED_BY_A_DUMP: [&str; 6] = [
          price numeric(5, 2) DEFAULT 1, dose dose DEFAULT 1) PARTITION BY RANGE (day);
      CREATE TABLE event_rest (LIKE event); ALTER TABLE event ATTACH PARTITION event_rest DEFAULT;
      ALTER TABLE event_rest ALTER tags SET DEFAULT ARRAY[1, 2], ALTER note SET DEFAULT NULL;"#,
-    // The child table lacks its parent's defaults, on an inherited column and on a column that it declares too.
+    // The child table lacks its parent's defaults. It only inherits `code`, but it also declares `ward` itself.
     "CREATE TABLE bed (code char(2) DEFAULT 'a', ward varchar(9) DEFAULT 'b');
      CREATE TABLE cot (ward varchar(9)) INHERITS (bed); ALTER TABLE cot ALTER code DROP DEFAULT, ALTER ward DROP DEFAULT;",
     // PostgreSQL does not store `DEFAULT NULL` for the column's new type.
     "CREATE TABLE visit (reason varchar(9) DEFAULT NULL, later int GENERATED ALWAYS AS (NULL) STORED);
      ALTER TABLE visit ALTER reason TYPE varchar;",
-    // The index of the replica identity is gone.
+    // The index that served as the table's replica identity has been dropped.
     "CREATE TABLE scan (id int NOT NULL); CREATE UNIQUE INDEX scan_id ON scan (id);
      ALTER TABLE scan REPLICA IDENTITY USING INDEX scan_id; DROP INDEX scan_id;",
     // The sequence has a larger type than its column.
@@ -60,7 +60,7 @@ const CHANGED_BY_A_DUMP: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn a_difference_without_effect_does_not_fail_a_restore() {
+async fn a_harmless_difference_does_not_fail_a_restore() {
     let postgres = Postgres::start(Account::Superuser).await;
     let tenant = postgres.tenant_with_patient().await;
     postgres.migrate(&tenant, "V002__changed", &CHANGED_BY_A_DUMP.concat()).await.unwrap();
@@ -216,7 +216,7 @@ async fn back_up(server: &Server, database: &str) -> (Vec<u8>, Manifest) {
     let args = ["--compress=0", dump::QUOTE_ALL, "--snapshot", &snapshot.id];
     let (pg_dump, stdout) = dump::start(server, database, &args).unwrap();
     let relations = relations::list(&mut snapshot.session).await.unwrap();
-    // The whole backup fits into the pipe.
+    // The entire backup fits into the pipe's buffer, so the pipe can be read after all writes are done.
     let (mut out, mut stored) = tokio::io::duplex(1 << 20);
     let recorded = record::pass_on(stdout, &mut out, &relations).await;
     pg_dump.wait().await.unwrap();

@@ -1,4 +1,4 @@
-//! The commands about backups, and how each is applied and described.
+//! Defines the commands about backups. Applies each command to State, and describes it for authorization and auditing.
 
 use serde::{Deserialize, Serialize};
 

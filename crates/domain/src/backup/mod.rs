@@ -38,8 +38,8 @@ pub(crate) const RESOURCE_PREFIX: &str = "backup/";
 pub const DAMAGED: &str = "BACKUP_DAMAGED";
 /// The code with which an agent reports that the tenant's key in the store is missing, or cannot be decrypted.
 pub const NO_KEY: &str = "BACKUP_KEY";
-/// The maximum number of backups per tenant. No policy keeps this many. But backups do not expire under a legal hold,
-/// so daily backups would then reach this limit after about ten years.
+/// The maximum number of backups per tenant. No policy keeps this many, but a legal hold stops backups from expiring.
+/// Under a hold, daily backups reach this limit after about ten years.
 pub const BACKUPS_MAX: usize = 4_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 
@@ -51,13 +51,13 @@ pub struct Catalog {
     pub policy: Option<Policy>,
     /// Ordered by `data_time`.
     pub backups: Vec<Backup>,
-    /// Failed backups. The next operation that expires the tenant's backups deletes their objects.
+    /// Failed backups. Their objects are deleted from the store during the tenant's next expiry operation.
     pub incomplete: Vec<BackupRef>,
     /// Replaced databases that are still kept, oldest first.
     pub kept: Vec<KeptDatabase>,
     /// Why the last backup failed.
     pub backup_failure: Option<Failure>,
-    /// Why the last operation that expired backups failed.
+    /// Why the last attempt to delete expired backups failed.
     pub expiry_failure: Option<Failure>,
     pub drill: Option<verify::Drill>,
     /// When a person last cancelled a scheduled operation.
@@ -140,8 +140,8 @@ pub enum Status {
 }
 
 impl Status {
-    /// The new status of a backup that a failed operation tried to read. `None` if the failure does not change the
-    /// status.
+    /// Returns a backup's new status after an operation that read the backup has failed. `None` if the failure does
+    /// not change the status.
     fn after_failure(state: &State, operation: &Operation) -> Option<Status> {
         match operation.reason.as_str() {
             DAMAGED => Some(Status::Damaged),
@@ -203,8 +203,8 @@ impl Catalog {
         !(self.backups.is_empty() && self.incomplete.is_empty() && self.kept.is_empty())
     }
 
-    /// The newest backup whose key is missing, or `None` if a later backup is verified. If this returns a backup, the
-    /// older backups probably cannot be decrypted either.
+    /// Returns the newest backup whose key is missing. Returns `None` if a verified backup is newer than that backup.
+    /// If a backup is returned, the older backups probably cannot be decrypted either.
     fn without_key(&self) -> Option<&Backup> {
         let newest = self.backups.iter().rfind(|backup| backup.protects() || backup.status == Status::NoKey);
         newest.filter(|backup| backup.status == Status::NoKey)
@@ -243,7 +243,7 @@ impl Failure {
     }
 }
 
-/// The associated data with which the root key encrypts a tenant's backup key.
+/// The associated data (AAD) for encrypting a tenant's backup key with the root key.
 pub fn key_aad(tenant: &TenantId) -> String {
     format!("backup_key/{tenant}")
 }

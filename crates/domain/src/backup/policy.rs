@@ -199,7 +199,8 @@ pub(super) fn hold(state: &mut State, at: Stamp, order: &Hold) -> Result<Change,
     let mut change = Change::tenant(id);
     for operation in destructive.map(|o| o.id.clone()).collect::<Vec<OperationId>>() {
         let cancel = Cancel { operation, reason: "its tenant was put under a legal hold".to_owned() };
-        // A deletion cannot be cancelled after its final backup. It continues, and the hold protects the backups.
+        // Cancelling a deletion fails once the final backup has been taken. The deletion then continues, and the hold
+        // protects the tenant's backups.
         if let Ok(cancelled) = operation::cancel(state, at, cancel) {
             change.operation = cancelled.operation.or(change.operation);
         }

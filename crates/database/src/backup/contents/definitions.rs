@@ -43,8 +43,8 @@ pub(crate) fn compare(
     let mut found: BTreeMap<_, _> = found.iter().map(|one| (key(&one.name), one)).collect();
     for wanted in expected {
         match found.remove(&key(&wanted.name)) {
-            // The order of a table's columns is a definition of its own. That definition is missing only if the table
-            // is missing, and the missing table is reported separately.
+            // The list has a separate entry for each table's column order. That entry is missing only if the table is
+            // missing, and the table's own entry already reports that.
             None if wanted.name.starts_with(COLUMN_ORDER) => {}
             None => differences.add(&wanted.name, "is missing"),
             Some(one) if one.structure != wanted.structure || (compares_text && one.text != wanted.text) => {

@@ -124,7 +124,7 @@ async fn hash_large_objects(archive: &mut Archive<'_>, sum: &mut Sum) -> Result<
 }
 
 impl Recorded {
-    /// The row counts that an agent of release 0.1 compares.
+    /// Returns the row count of each table or partition. An agent of release 0.1 verifies a restore with these counts.
     pub fn tables(&self, relations: &[Relation]) -> Vec<Table> {
         let tables = relations.iter().filter(|relation| !relation.is_view);
         let leaves = tables.flat_map(|table| table.leaf_oids.iter().zip(&table.leaf_names));
@@ -139,7 +139,8 @@ impl Recorded {
         tables
     }
 
-    /// Appends the computed rows to `out`. Leaves the `definitions` of the returned `Contents` empty.
+    /// Appends the rows of materialized views, and of tables with generated columns, to `out`. The `definitions` field
+    /// of the returned `Contents` is empty.
     pub async fn finish(
         &self,
         snapshot: &mut Snapshot,

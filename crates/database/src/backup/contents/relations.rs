@@ -30,8 +30,9 @@ const IS_SAFE_TO_PLAN: &str = "
         WHERE f.prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('internal', 'c'))
             AND has_function_privilege(f.oid, 'EXECUTE'))";
 
-/// `restrict_nonsystem_relation_kind` stops PostgreSQL from expanding a view that has taken a table's name. Minor
-/// versions from before August 2024 lack this setting, so the statement sets it only if `pg_settings` lists it.
+/// A tenant could replace a table with a view of the same name. `restrict_nonsystem_relation_kind` stops PostgreSQL
+/// from running such a view's query. Minor versions from before August 2024 lack this setting, so the statement sets
+/// it only if `pg_settings` lists it.
 const BEFORE_QUERY: &str = "SELECT set_config(name, 'view, foreign-table', true) FROM pg_settings \
     WHERE name = 'restrict_nonsystem_relation_kind'; SET LOCAL constraint_exclusion = off; \
     SET LOCAL max_parallel_workers_per_gather = 0; SAVEPOINT trial";

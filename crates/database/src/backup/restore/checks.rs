@@ -58,8 +58,8 @@ impl Checks {
         Ok(Checks(checks))
     }
 
-    /// Drops the constraint that rejected a row. This is needed for constraints that [`Checks::drop_all`] did not
-    /// drop. Returns whether `self` lists a constraint with the name given in `rejection`.
+    /// Drops a constraint that [`Checks::drop_all`] kept, after that constraint has rejected a row. Returns whether
+    /// `self` lists a constraint with the name given in `rejection`.
     pub(super) async fn drop_violated(
         &self,
         session: &mut PgConnection,

@@ -34,7 +34,8 @@ const REVOKE_AUTOMATIC: &str = "DO $reeve$ DECLARE one text; BEGIN FOR one IN \
 
 /// The privileges to grant in an imported database.
 pub struct Grants {
-    /// Whether the dump's grants apply. If not, [`Grants::apply`] needs the grants from the channel's migration files.
+    /// Whether the dump's grants determine the application's privileges. If false, the caller must pass the grants
+    /// from the channel's migration files to [`Grants::apply`].
     pub dump_decides: bool,
     ownership: Vec<String>,
     of_dump: Vec<Mapped>,
@@ -144,8 +145,8 @@ fn without_create(sql: &str) -> Option<String> {
     (!is_too_wide).then(|| sql.to_owned())
 }
 
-/// The role map for owners and grants. If one role owns every table in the dump, that role is taken to have run the
-/// migrations. It therefore maps to the tenant's owner role, even if the application also used it.
+/// Builds the role map for owners and grants. If one role owns every table in the dump, this function assumes that the
+/// role ran the migrations. The role is then mapped to the tenant's owner role, even if the application also used it.
 fn for_grants(mapped: &RoleMap, entries: &[Entry]) -> RoleMap {
     let owners: BTreeSet<&String> =
         entries.iter().filter(|entry| entry.kind == "TABLE").map(|entry| &entry.owner).collect();

@@ -10,8 +10,8 @@ use crate::error::Error;
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Whether the session may create large objects. This is true if the tenant's channel allows large objects, or if the
-/// admin account could not revoke the privilege to create them.
+/// Whether the session may create large objects. This is true if the tenant's channel allows large objects. It is also
+/// true if the agent's PostgreSQL account is not allowed to revoke the privilege to create them.
 pub(super) async fn are_allowed(session: &mut PgConnection) -> Result<bool, Error> {
     let query = "SELECT pg_catalog.has_function_privilege('pg_catalog.lo_from_bytea(oid, bytea)', 'EXECUTE')";
     Ok(sqlx::query_scalar(query).fetch_one(session).await?)

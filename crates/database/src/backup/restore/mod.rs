@@ -1,7 +1,8 @@
-//! Builds a side database from a dump, in the order of [`Phase`]. Objects that fail are reported, and the rest is still
-//! loaded.
+//! Loads a dump into a side database (a staging database), in the order of [`Phase`]. If an object cannot be created,
+//! it is reported, and the load continues.
 //!
-//! All of the dump's SQL runs in the loader's sessions, with the privileges of the tenant's migration role.
+//! All of the dump's SQL runs as a temporary login role, the [`Loader`], which has the privileges of the tenant's
+//! migration role.
 
 mod checks;
 pub mod computed;
@@ -80,7 +81,7 @@ pub struct Restore<'a> {
     pub accept: Accept,
 }
 
-/// The result of a restore. It includes the statements that the caller must run before and after `ANALYZE`.
+/// The result of a restore. The caller must run the statement `set_path` before `ANALYZE`, and `cleanup` afterwards.
 pub struct Restored {
     pub set_path: String,
     /// Statements to run after `ANALYZE`.
@@ -187,8 +188,9 @@ impl Restore<'_> {
         })
     }
 
-    /// Refuses a table with `FORCE ROW LEVEL SECURITY`, unless the account can bypass row-level security. Without that
-    /// ability, neither the comparison nor a later backup could read all of the table's rows.
+    /// Refuses a table with `FORCE ROW LEVEL SECURITY`, unless the agent's PostgreSQL account can bypass row-level
+    /// security. Without that ability, the agent could not read all of the table's rows to verify the restore or to
+    /// take a backup.
     fn refuse_forced_row_security(&self, entries: &[Entry]) -> Result<(), Error> {
         let enabled: BTreeSet<(&String, &String)> = entries
             .iter()
@@ -296,7 +298,7 @@ impl Restore<'_> {
         self.server.in_one_transaction(self.side.name(), &[CONFIGURATION_TABLES.to_owned()]).await?;
         if let Some(channel) = self.upload_channel {
             // Load the migration history first, so that the import fails early if the history does not match the
-            // channel. The client sends the history tables first if it can.
+            // channel. The uploading client puts the history tables first in the dump if it can.
             let history = script.history_blocks(&channel.setup);
             rows.load(archive, sessions, Some(history), differences).await?;
             // Check the history only if every table and row so far was restored. Otherwise the history may be

@@ -56,8 +56,8 @@ pub(super) fn phase(entry: &Entry) -> Phase {
     }
 }
 
-/// The name of the entry's object in messages. The comparison of definitions uses the same name, so an object that
-/// fails to restore is not reported a second time by the comparison.
+/// The name of the entry's object in messages. After the restore, the definitions are compared with the backup's. That
+/// comparison must use the same name, or else an object that failed to restore would be reported twice.
 pub(super) fn object(entry: &Entry) -> String {
     let (kind, schema, name) = (entry.kind.to_lowercase(), &entry.schema, &entry.name);
     let prefix = if schema.is_empty() { String::new() } else { format!("{schema}.") };

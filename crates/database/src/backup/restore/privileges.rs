@@ -1,5 +1,5 @@
-//! Restores the owners and privileges of a backup. This tenant's roles replace the roles of the tenant that was backed
-//! up.
+//! Restores the owners and privileges of a backup. The backup may come from another tenant, so its role names are
+//! replaced with the target tenant's role names.
 
 use reeve_domain::TenantId;
 use sqlx::PgConnection;
@@ -72,9 +72,9 @@ pub(super) async fn grant(
     Ok(())
 }
 
-/// Returns the backup's comment on the schema `_reeve`, if any. [`crate::schema::privileges`] records its options in
-/// that comment. If the comment exists, the restore grants exactly the privileges in the backup, and adds no automatic
-/// privileges.
+/// Returns the backup's comment on the schema `_reeve`, if any. In that comment, [`crate::schema::privileges`] records
+/// which privileges it grants automatically. If the comment exists, the restore grants exactly the privileges in the
+/// backup, and adds no automatic privileges.
 pub fn options(entries: &[Entry]) -> Option<&str> {
     let is_it = |entry: &&Entry| {
         entry.kind == "COMMENT"

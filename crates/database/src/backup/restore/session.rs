@@ -1,4 +1,4 @@
-//! Runs a dump's statements in the loader's sessions. A statement that PostgreSQL rejects does not end the load.
+//! Runs a dump's statements during a restore. If PostgreSQL rejects a statement, the restore continues.
 
 use std::collections::VecDeque;
 

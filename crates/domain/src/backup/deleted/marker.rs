@@ -39,12 +39,12 @@ pub(crate) fn last_seen(state: &State, tenant: &Tenant) -> Option<Stamp> {
     let catalog = state.backups.get(&tenant.id)?;
     let backed_up = catalog.latest().map(|backup| backup.data_time);
     let last = backed_up.max(catalog.replaced).max(window::arrival(state, &tenant.id));
-    // An undeleted tenant has backups from before its creation.
+    // Ignore times before the tenant's creation. An undeleted tenant inherits backups that are older than itself.
     last.filter(|last| *last >= tenant.created)
 }
 
-/// Returns the time before which a marker is outdated. The tenant is known to have existed at this time, so an older
-/// marker means that the tenant was deleted and later restored or reclaimed.
+/// Returns the last time at which the tenant is known to have existed. A marker from before that time is outdated,
+/// because the tenant was restored or reclaimed after the marker was written.
 pub fn outdated_before(state: &State, tenant: &Tenant) -> Stamp {
     last_seen(state, tenant).unwrap_or(tenant.created)
 }

@@ -144,7 +144,8 @@ pub fn undelete_until(state: &State, tenant: &TenantId) -> Option<Stamp> {
     Some(deleted.at.plus_millis(policy::of(state, tenant).span_ms()))
 }
 
-/// Whether this catalog belongs to a deleted tenant that still has data to restore or to delete.
+/// Whether this catalog belongs to a deleted tenant and is still needed. It is needed while any of the tenant's data
+/// can be restored or has yet to be deleted.
 pub(super) fn is_remembered(state: &State, catalog: &Catalog) -> bool {
     catalog.deleted.as_ref().is_some_and(|deleted| {
         let policy = catalog.policy.or(state.backup_policy).unwrap_or_default();
@@ -300,7 +301,8 @@ pub(super) fn undelete(
     restore::into_new_tenant(state, at, actor, create, restore.accepting(order.accept_differences))
 }
 
-/// Gives an undeleted tenant the backups, restore window, policy, legal hold, status and principals that it had before.
+/// Passes a deleted tenant's backups, restore window, policy, legal hold and status on to the undeleted tenant.
+/// Principals that had access to the old id also get access to the new id.
 pub(super) fn inherit(
     state: &mut State,
     at: Stamp,

@@ -67,7 +67,7 @@ impl Request {
     }
 }
 
-/// The associated data with which the root key encrypts a caller's key.
+/// The associated data (AAD) for encrypting a caller's masking key with the root key.
 pub fn key_aad(operation: &OperationId) -> String {
     format!("mask_key/{operation}")
 }

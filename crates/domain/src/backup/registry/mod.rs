@@ -12,8 +12,8 @@ use crate::machine::state::State;
 
 /// The folder in a backup store that holds the registry's backups.
 pub const FOLDER: &str = "registry";
-/// The longest time that a backup is kept, provided that a newer backup exists. It includes one extra hour in which to
-/// delete the backup. The receipt for a tenant's erasure quotes this duration.
+/// The maximum age of any backup except the newest. This is the retention period, plus one hour in which to delete the
+/// backup. The receipt for a tenant's erasure quotes this duration.
 pub const KEPT_MS: u64 = HOURLY_FOR_MS + HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 const HOURLY_FOR_MS: u64 = 48 * HOUR_MS;
@@ -49,7 +49,7 @@ pub struct Observation {
 /// The stores that get the registry's backups. The first is the oldest store that is allowed to hold them. The second
 /// is that store's copy, if the copy is allowed to hold them too.
 pub fn stores(state: &State) -> Vec<&Store> {
-    // Before this version, the leader may be a node that takes no such backups.
+    // Below this cluster version, the leader may run an older release, which does not back up the registry to a store.
     if state.cluster.version < RELEASE_0_4 {
         return Vec::new();
     }
@@ -76,7 +76,8 @@ pub fn is_due(state: &State, newest: Option<Newest>, saved: Option<&State>, now:
     // A new leader does not know which changes the newest backup lacks, so it treats them as urgent.
     let saved = saved.filter(|saved| saved.revision == newest.revision);
     now.millis_since(newest.taken) >= HOUR_MS
-        // `reeve recover` waits for a backup from after the end of its recoveries.
+        // Back up as soon as an evacuation ends. After `reeve recover` has recovered the lost groups, it waits for a
+        // new backup of the registry.
         || state.evacuations.values().any(|evacuation| evacuation.ended > Some(newest.taken))
         || saved.is_none_or(|saved| urgency::has_urgent_change(saved, state))
 }
@@ -93,8 +94,8 @@ pub fn retry_ms(failures: u32, took_ms: u64) -> u64 {
 
 /// Whether to keep the backup at position `nth` of `taken`, which lists the times of all backups, newest first.
 ///
-/// The newest backup is always kept. The hourly backup is the first backup of its hour, so a later backup in the same
-/// hour never displaces it.
+/// The newest backup is always kept. Within the retention period, the few newest backups and the first backup of each
+/// hour are kept too. Because the first of the hour is chosen, a later backup in that hour never displaces it.
 pub fn is_kept(taken: &[Stamp], nth: usize, now: Stamp) -> bool {
     let Some(own) = taken.get(nth) else {
         return false;

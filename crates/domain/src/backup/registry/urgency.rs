@@ -48,8 +48,8 @@ fn last_unscheduled(catalog: &Catalog) -> Option<&BackupRef> {
     catalog.backups.iter().rfind(|backup| backup.kind != Kind::Scheduled).map(|backup| &backup.at)
 }
 
-/// Each WAL archive, and the number of its restorable ranges. Only the number is compared, because it is not urgent
-/// when an existing range grows.
+/// Lists each WAL archive with the number of its restorable time ranges. Only the number is compared, because the
+/// growth of an existing range is not an urgent change.
 fn archives(state: &State) -> Vec<(&ArchiveRef, usize)> {
     state.wal_archives.values().flatten().map(|archive| (&archive.at, archive.ranges().len())).collect()
 }

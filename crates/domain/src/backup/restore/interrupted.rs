@@ -1,8 +1,9 @@
-//! Handles a tenant whose recovery was still running in the backup that the registry was restored from.
+//! Handles a special case after the registry is restored from a backup: when that backup was taken, a tenant was being
+//! recovered from a lost group onto a target group.
 //!
-//! The restore abandons that recovery, and leaves the tenant `provisioning` on the recovery's target. Nobody knows
-//! whether the recovery finished. If the target is lost too, the tenant's data is in the target's WAL archive, or else
-//! in the archive of the group that was lost first.
+//! The restored registry does not know whether the recovery finished. It abandons the recovery, and leaves the tenant
+//! `provisioning` on the target group. If the target is lost too, the tenant's data is in the target's WAL archive, or
+//! else in the archive of the group that was lost first.
 
 use super::{Purpose, Restore, window};
 use crate::ids::{Stamp, TenantId};
@@ -56,7 +57,8 @@ pub(crate) fn settle(state: &mut State, at: Stamp, id: &TenantId) {
     let _ = state.set_status(id, at, status);
 }
 
-/// Whether [`settle`] recorded the tenant's last arrival. The tenant's database may then never have reached the group.
+/// Whether the tenant's last arrival on a group is only an assumption that [`settle`] recorded. If so, the tenant's
+/// database may never have reached that group.
 pub(crate) fn is_arrival_assumed(state: &State, id: &TenantId) -> bool {
     last(state, id).is_some_and(|recovery| window::arrival(state, id) == Some(recovery.started))
 }

@@ -43,7 +43,8 @@ use crate::relocation::whole_server::{ADOPTION, ServerRestore};
 use crate::tenant::{self, Create, Tenant};
 use crate::values::{Name, Slug};
 
-/// The most replaced databases that one tenant may have. Each is a full copy on its group's disks.
+/// A restore keeps the database that it replaces. This is the maximum number of such databases per tenant. Each is a
+/// full copy on its group's disks.
 pub const KEPT_MAX: usize = 8;
 
 /// The backup or the point in time that a person asks to restore.
@@ -102,7 +103,7 @@ pub enum Source {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Purpose {
-    /// It replaces the tenant's current database, which is kept.
+    /// It replaces the tenant's current database. The replaced database is kept under another name.
     Replace,
     /// It becomes a new tenant's database. It comes from a dump, or from a backup of the given tenant.
     NewTenant(Option<TenantId>),
@@ -307,8 +308,9 @@ pub(super) fn into_new_tenant(
     restore.start(state, at, actor, operation, tenant, scheduling)
 }
 
-/// Starts a recovery. The tenant is placed on its new group at once, so that this group's agents get its credential and
-/// HBA rules. `source` defaults to the end of the WAL archive or the last backup.
+/// Starts a recovery. The tenant is placed on its new group at once, so that this group's agents get the tenant's
+/// credential and HBA rules. If `source` is `None`, the recovery replays the WAL archive to its end, or else uses the
+/// last backup.
 pub(crate) fn recover(
     state: &mut State,
     at: Stamp,
@@ -666,7 +668,8 @@ impl Workflow for Restore {
             }
             Ok(())
         } else if operation.is_running(Goal::ListArchive) || operation.is_running(Goal::RestoreServer) {
-            // `restore_server` lists the archive only if its order asks for that, and only on a new enough agent.
+            // The result may have no list of the archive's databases. `restore_server` returns the list only if the
+            // registry asked for it and the agent supports it.
             if let (Purpose::Recover { from, .. }, Some(StepResult::ArchiveListed(listed))) =
                 (&self.purpose, &result)
             {
@@ -690,8 +693,9 @@ impl Workflow for Restore {
         }
     }
 
-    /// Adds the step `list_archive` to a tenant's recovery, while the group's recovery lacks a listing. Fails the
-    /// recovery of a tenant whose creation had not finished.
+    /// Adjusts a tenant's recovery in two cases. If the tenant was still being created and its database is incomplete,
+    /// the recovery fails. If the databases in the lost group's WAL archive still need to be listed, the step
+    /// `list_archive` is added.
     fn next(&self, state: &State, operation: &Operation) -> Next {
         if matches!(self.purpose, Purpose::Recover { status: tenant::Status::Provisioning, .. })
             && operation.is_running(Goal::Probe)
@@ -721,7 +725,7 @@ impl Workflow for Restore {
         operation.is_running(Goal::ListArchive).then_some("the WAL archive's databases could not be listed")
     }
 
-    /// The undo of `adopt_database` drops the database, which may be a reclaimed tenant's only copy.
+    /// A reclaim never undoes `adopt_database`. The undo would drop the database, which may be the tenant's only copy.
     fn skips_undo(&self, goal: Goal) -> bool {
         self.is_reclaim() && goal == Goal::AdoptDatabase
     }

@@ -1,4 +1,5 @@
-//! Handles a tenant that was still being created in the backup that the registry was restored from.
+//! Handles a special case after the registry is restored from a backup: when that backup was taken, a tenant was still
+//! being created.
 //!
 //! The creation may have finished after that backup, and the tenant may have been in use since. So the recovery of the
 //! tenant's group looks for the tenant's database, and activates the tenant if that database is complete.
@@ -21,14 +22,15 @@ pub(crate) fn is_unresolved(state: &State, tenant: &Tenant) -> bool {
             && o.kind == Kind::Onboard
             && o.task.is_none()
             && o.entered < Some(restore.from)
-            // The tenant's first recovery abandons the creation, which is then `Stuck`.
+            // `Stuck` counts too, because the first attempt to recover the tenant abandons the creation and leaves it
+            // `Stuck`.
             && matches!(o.status, Queued | Running | Stuck)
     };
     let (_, status) = super::origin(state, tenant);
     status == Status::Provisioning && state.operations.values().any(|o| is_its_creation(o))
 }
 
-/// Why the recovered database of such a tenant may be incomplete. `None` if it has a new tenant's migrations.
+/// Returns an error message if the recovered database lacks some of the migrations that a new tenant gets.
 pub(super) fn obstacle(state: &State, tenant: &Tenant) -> Option<String> {
     (tenant.schema.applied < versions::for_onboarding(state, tenant).max(1)).then(|| {
         format!(

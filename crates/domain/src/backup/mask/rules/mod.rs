@@ -52,7 +52,8 @@ pub enum Rule {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         bounded: bool,
     },
-    /// Adds noise to a number. Equal numbers get the same noise only in rows with the same value in column `by`.
+    /// Adds noise to a number. Two rows get the same noise only if they have the same number and the same value in
+    /// column `by`.
     Noise {
         noise: Noise,
         by: Option<String>,
@@ -138,8 +139,8 @@ impl Rule {
         }
     }
 
-    /// Whether the rule may leave a value unchanged. Noise can be too small to change a number, and a JSON document may
-    /// contain only paths that are kept.
+    /// Whether the rule may leave a value unchanged. Noise can be too small to change a number. A JSON document is
+    /// unchanged if the rule keeps every path that occurs in the document.
     fn may_keep_all(&self) -> bool {
         match self {
             Rule::Keep | Rule::Noise { .. } => true,

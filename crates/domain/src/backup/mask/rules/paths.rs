@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{BOUNDED, Rule};
 
-/// The rule for each path. A path lists the nested keys of a value, joined by dots. It contains no array indexes.
+/// The rule for each path. A path is a list of nested JSON keys, joined by dots. It contains no array indexes.
 pub type Paths = BTreeMap<String, Rule>;
 
 pub(super) fn parse(text: &str) -> Result<Paths, String> {

@@ -1,7 +1,7 @@
 //! Sends the client a masked dump, a draft of masking rules, or the result of checking such rules.
 //!
-//! The dump is rewritten as it streams from `pg_dump`.
-//! It keeps its table of contents; its data blocks are masked and gzipped.
+//! The agent rewrites the dump as it streams from `pg_dump`. The agent passes the table of contents on, and masks and
+//! compresses each data block.
 
 use std::io::Write;
 
@@ -26,8 +26,8 @@ use super::transfer::{self, Sender};
 use crate::steps::{Context, backup};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// The proof lists the columns whose constraints were not checked, up to this number. An operation keeps only 64 lines
-/// of a step's proof.
+/// The step's proof has a line for each column whose constraints were not checked. This is the limit for those lines,
+/// because an operation keeps only 64 lines of a proof.
 const LISTED_MAX: usize = 60;
 /// The arguments for `pg_dump`. `-B` leaves out large objects. Rows are loaded through the partition root, because
 /// masking may change which partition a row belongs in.
@@ -50,7 +50,7 @@ async fn send_dump(services: &Services, context: &Context<'_>, order: &MaskedExp
     let masker = backup::masker(services, order.masking.as_ref()).await?;
     let mut session = dump_session(hosting.server(), database).await?;
     let (pg_dump, stdout) = dump::start(hosting.server(), database, &ARGS)?;
-    // Collects the bytes that are read up to the end of the table of contents.
+    // `start` keeps a copy of the dump's first bytes, which hold the header and the table of contents.
     let start = Mutex::new(Some(Vec::new()));
     let chunks = chunks(stdout)
         .inspect_ok(|chunk| start.lock().iter_mut().for_each(|start| start.extend_from_slice(chunk)))
@@ -112,7 +112,8 @@ async fn send_block(
     let mut gzip = ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
     let (mut data, mut has_more) = (Vec::new(), true);
     while has_more {
-        // Double the read size, so that a very long row is not rescanned for its end after every small read.
+        // `data` may hold the start of a very long row. Double the read size in that case, so that the search for the
+        // row's end is repeated only a few times.
         let wanted = PIECE_BYTES.max(2 * data.len());
         has_more = archive.read(&mut data, wanted).await?;
         if !has_more {

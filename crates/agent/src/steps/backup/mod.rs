@@ -115,8 +115,8 @@ async fn delete(services: &Services, context: &Context<'_>, order: &DeleteBackup
         copies.extend(copy.map(|copy| (copy, backup)));
         context.progress.advance(1);
     }
-    // A store may have a second store as its copy. Delete from the copies last, so that space in the main store is
-    // freed even if a copy is unreachable.
+    // A store may be copied to a second store. Delete from these second stores last, so that space in the main store
+    // is freed even if a second store is unreachable.
     for (copy, backup) in copies {
         let deleted = delete_from(&copy, backup).await;
         deleted.map_err(|error| error.of(format!("in store {}", copy.name)))?;

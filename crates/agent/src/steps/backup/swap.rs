@@ -1,5 +1,5 @@
-//! The step `swap_database`: replaces the tenant's database with a side database. The replaced database is kept under
-//! another name.
+//! The step `swap_database`: replaces the tenant's database with a side database, such as one that a restore has
+//! loaded. The replaced database is kept under another name.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -41,8 +41,8 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
         return Err(Error::permanent("SWAP_FAILED", why));
     }
     if oid(hosting, tenant.as_str()).await?.is_none() {
-        // The tenant's database was lost. Create an empty database for the swap to rename to `keep_as`. If the step
-        // runs again, it finds a database with that name, and so knows that the swap has already happened.
+        // The tenant's database was lost. Create an empty database in its place, which the swap renames to `keep_as`.
+        // If the step runs again, the check above needs a database named `keep_as` to detect that the swap is done.
         database::create(context).await?;
         // Remove the empty database's "ready" comment, so that undoing the restore does not put this database in
         // service.
@@ -87,7 +87,7 @@ async fn rename(context: &Context<'_>, order: &SwapDatabase) -> StepResult {
 /// Keeps ending the sessions in the outgoing and the incoming database. The incoming database can have sessions too,
 /// for example from a monitoring tool that connects to every database.
 ///
-/// The outgoing database is matched by OID, because its name passes to the incoming database. Matching by name would
+/// The outgoing database is matched by OID, because the incoming database takes over its name. Matching by name would
 /// also end the sessions that connect after the swap.
 async fn end_sessions(context: &Context<'_>, outgoing: Option<i64>, incoming: &str) -> Infallible {
     let (hosting, logins) = (context.hosting, closing::logins_of(&context.tenant.id));

@@ -27,8 +27,8 @@ use crate::unlisted;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
-/// The timeout for deleting the parts that a failed attempt wrote. A timeout is needed because the attempt may have
-/// failed on a store that does not respond.
+/// The timeout for deleting the parts that a failed attempt wrote. If the attempt failed because the store does not
+/// respond, the deletion would hang too.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times one attempt may start its dump. The dump is started again if a table is locked.
 const STARTS_MAX: u32 = 10;
@@ -71,8 +71,8 @@ pub(super) async fn take(services: &Services, context: &Context<'_>, order: &Tak
             };
             match (&order.point_in_time, attempt.is_standby) {
                 (Some(point), _) => (attempt.run_at(services, point).await?, "a scratch server"),
-                // `on_standby` reports a failure as `NEEDS_PRIMARY`. The standby gives up even if its server is down
-                // only for a moment, because the primary can take the backup instead.
+                // `on_standby` turns a failure into `NEEDS_PRIMARY`, so that the primary takes the backup instead.
+                // This includes temporary failures, such as a short outage of the standby's PostgreSQL.
                 (None, true) => (attempt.run().await.map_err(on_standby)?, "a standby"),
                 (None, false) => (attempt.run().await?, "the primary"),
             }
@@ -93,8 +93,8 @@ fn moved_source(context: &Context<'_>, order: &TakeBackup) -> Option<Source> {
     (!order.slot.is_empty()).then(source)
 }
 
-/// Checks that the move's replication slot has every change since the backup. The slot lacks changes if it was
-/// recreated after an earlier attempt of this step had committed the backup.
+/// Checks that the move's replication slot has every change since the backup. An earlier attempt of this step may have
+/// committed the backup. If the slot was recreated since then, it lacks some changes.
 async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
     let without = || Error::permanent(slot::GAP, "the backup was taken without the move's slot; start again");
     let lsn = manifest.slot_lsn.ok_or_else(without)?;
@@ -102,7 +102,7 @@ async fn check_slot(source: &Source, manifest: &Manifest) -> Result<(), Error> {
 }
 
 impl Attempt<'_> {
-    /// Reads from a scratch server that was recovered to a point in time.
+    /// Recovers a temporary (scratch) server to `point`, and takes the backup from that server.
     async fn run_at(self, services: &Services, point: &v1::PointInTime) -> Result<Manifest, Error> {
         let (database, progress) = (&self.backup.tenant_id, self.context.progress);
         let recovered = services.pitr()?.recover(point, database, progress).await?;

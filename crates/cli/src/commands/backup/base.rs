@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// List the base backups, and the last drill by time
+    /// List the base backups, and the last point-in-time restore drill
     #[command(after_help = "Examples:\n  reeve backup base ls\n  reeve backup base ls vn-1")]
     Ls {
         /// The group's name. The default is every group
@@ -46,7 +46,7 @@ pub(super) struct JobArgs {
     trial: DryRunArgs,
 }
 
-/// Selects the requests of one kind of job.
+/// Picks one of an archive's two jobs: the creation or the verification of base backups.
 type JobOf = fn(&v1::WalArchive) -> v1::BaseBackupJob;
 
 pub(super) async fn run(verb: Verb, session: &Session) -> Result<(), Failure> {
@@ -91,8 +91,9 @@ async fn create(args: JobArgs, session: &Session) -> Result<(), Failure> {
     }
 }
 
-/// Waits while the group's primary has not reported its new archive, as happens just after a change of store. The
-/// requests are dry runs, because the registry would remember the refusal of a real request.
+/// Waits until the group's primary has reported its WAL archive, which takes a moment after the backup store has
+/// changed. This polls with dry runs. If a real request were refused, the registry would repeat that refusal for every
+/// retry with the same request id.
 async fn wait_for_archive(session: &Session, request: &v1::CreateBaseBackupRequest) -> Result<(), Failure> {
     let mut is_announced = false;
     loop {
@@ -127,7 +128,8 @@ async fn verify(args: JobArgs, session: &Session) -> Result<(), Failure> {
         return Ok(());
     };
     let v1::BaseBackupJob { error, end_time, .. } = job(&ended);
-    // A verification that has found a base backup intact could read the store, so its error is about the WAL.
+    // If this verification found any base backup intact, the store was readable. An error then means a gap in the
+    // WAL, and not a failure of the verification itself.
     let is_complete = ended.base_backups.iter().any(|base| base.verify_time == end_time);
     let damaged = ended.base_backups.iter().filter(|base| base.state() == State::Damaged);
     let damaged: Vec<String> = damaged.map(|base| base.label.clone()).collect();
@@ -155,14 +157,15 @@ async fn list(session: &Session, group: &str) -> Result<v1::ListBaseBackupsRespo
     Ok(session.api()?.backups().list_base_backups(session.ask(request)).await?.into_inner())
 }
 
-/// The group that the user named, or else the only group that archives WAL, or else the only group that is not fenced.
+/// Returns the group that the user named. The default is the only group that archives WAL. If no group does, the
+/// default is the only group that is not fenced.
 async fn group_of(args: &JobArgs, session: &Session) -> Result<String, Failure> {
     if let Some(group) = &args.group {
         return Ok(group.clone());
     }
     let archives = list(session, "").await?.archives.into_iter();
     let mut groups: Vec<String> = archives.filter(|one| one.current).map(|one| one.group).collect();
-    // Just after a change of store, no primary has reported the archive that it writes.
+    // Just after the backup store has changed, the primaries have not reported their new archives yet.
     if groups.is_empty() {
         let request = session.ask(v1::ListGroupsRequest::default());
         let all = session.api()?.groups().list_groups(request).await?.into_inner().groups;
@@ -180,8 +183,9 @@ async fn group_of(args: &JobArgs, session: &Session) -> Result<String, Failure> 
     }
 }
 
-/// Waits for the job that `asked` has just requested, and returns the archive after that job. In a dry run and with
-/// `--no-wait`, prints the request and returns `None`. There is no default timeout, because a job can take hours.
+/// Waits for the requested job to end, and returns the archive's new status. `asked` is the status that the registry
+/// returned for the request. In a dry run or with `--no-wait`, prints `asked` and returns `None`. There is no default
+/// timeout, because a job can take hours.
 async fn follow(
     session: &Session,
     args: &JobArgs,

@@ -12,7 +12,7 @@ pub(super) struct Archive {
     group: String,
     store: String,
     folder: String,
-    /// Whether the group writes this archive now.
+    /// Whether the group still writes its WAL to this archive.
     current: bool,
     report_time: String,
     error: String,
@@ -35,7 +35,7 @@ struct BaseBackup {
     verify_time: String,
 }
 
-/// The last requested backup or verification.
+/// The status of the most recent request to take a base backup, or to verify the base backups.
 #[derive(Serialize)]
 struct Job {
     pending: bool,

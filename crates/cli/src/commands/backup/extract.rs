@@ -62,8 +62,7 @@ struct Search {
     has_no_key: bool,
     /// The root key does not decrypt the tenant's key.
     is_locked: bool,
-    /// Why the tenant's key could not be decrypted. Set only if the error names another key or a key provider that
-    /// decryption needs.
+    /// The error message, if the tenant's key cannot be decrypted without another key or a key provider.
     needs: Option<String>,
 }
 

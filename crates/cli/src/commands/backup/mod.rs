@@ -50,7 +50,7 @@ enum Verb {
     Extract(Box<extract::Extract>),
     RestoreServer(Box<restore_server::RestoreServer>),
     Policy(policy::Policy),
-    /// List, take and verify the groups' base backups, which restores by time start from
+    /// List, take and verify the groups' base backups for point-in-time restores
     #[command(subcommand)]
     Base(base::Verb),
     /// Add, list and remove the folders and buckets that hold backups
@@ -103,9 +103,10 @@ struct Verify {
     /// `reeve tenant status` shows the result.
     #[arg(long)]
     drill: bool,
-    /// Drill a restore to this time, such as '10m ago' or `latest`, instead of a backup.
+    /// Test a point-in-time restore to this time, such as '10m ago' or `latest`.
     ///
-    /// The drill reads a base backup and the WAL. `reeve backup base ls` shows the result.
+    /// The drill reads a base backup and the WAL, instead of the tenant's backup. `reeve backup base ls` shows the
+    /// result.
     #[arg(long, requires = "drill", conflicts_with_all = ["id", "backup"], value_name = "TIME")]
     time: Option<TimeArg>,
     #[command(flatten)]

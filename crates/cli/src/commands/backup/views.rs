@@ -35,7 +35,7 @@ pub struct Store {
 
 #[derive(Serialize)]
 struct RegistryBackups {
-    /// False until the node that answered the request has listed the registry's backups in the store.
+    /// False if the registry node that answered has not yet checked which of these backups are in the store.
     listed: bool,
     newest_time: String,
     newest_age_ms: Option<u64>,
@@ -310,8 +310,8 @@ impl From<v1::Backup> for Backup {
 }
 
 impl Backup {
-    /// The backup's state for the text output. Where the JSON output has only "verified", the text also shows whether
-    /// the last attempt to load the backup failed or succeeded.
+    /// The backup's state for the text output. For a verified backup, the text shows the result of the last attempt to
+    /// load it, if there was such an attempt. The JSON output has only "verified".
     fn checked(&self) -> String {
         match self.state.as_str() {
             "verified" if !self.load_failure_time.is_empty() => "failed to load",
@@ -377,8 +377,8 @@ pub struct Summary {
 #[derive(Serialize)]
 struct Window {
     ranges: Vec<Range>,
-    /// Times that a WAL archive may or may not cover. They follow the last status report of an archive that is no
-    /// longer being written. Only a restore can show whether the archive covers them.
+    /// The times after the last status report for a WAL archive that is no longer being written. The archive may or
+    /// may not cover these times, and only a restore can tell.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unconfirmed_ranges: Vec<Range>,
     /// Why the last range does not reach the present. Empty if it does.

@@ -38,7 +38,7 @@ pub(super) struct Recovery {
     replace: bool,
     /// Leave the older keys out of the new file
     ///
-    /// The new file then cannot decrypt earlier registry backups, or earlier saved copies of a tenant's keys.
+    /// The new file then cannot decrypt earlier registry backups, or copies of a tenant's keys that were saved earlier.
     #[arg(long, requires = "replace")]
     drop_old_keys: bool,
     #[command(flatten)]
@@ -183,8 +183,8 @@ pub(super) async fn check(args: Check, session: &Session) -> Result<(), Failure>
     let file = read_file(&args.file)?;
     let (recovery_ids, older_ids) = (file.recovery_ids(), file.older_ids());
     let keys = open_current(session, file).await?;
-    // Decrypting the keys is not enough, so also compare the recovery key ids. A file with the wrong recovery key may
-    // still decrypt the keys if it holds a copy of root.key. That copy stops working when the provider changes.
+    // Also check that the file has the cluster's recovery key. A file with the wrong recovery key may have passed the
+    // check above because it also holds a copy of root.key. That copy stops working when the key provider changes.
     let wanted = list(session).await?.recovery_key_id;
     if let Some((why, fix)) = newer_than_cluster(&args.file, &recovery_ids, &wanted) {
         let what = "this file opens the keys, but is not the cluster's recovery key";

@@ -1,4 +1,5 @@
-//! Works out each tenant's row and the notes of a report, with the commands that the operator should run next.
+//! Builds the tenant rows and the notes for the report of `reeve recover`. Both include the commands that the operator
+//! should run next.
 
 use std::collections::BTreeSet;
 
@@ -133,13 +134,14 @@ impl Facts<'_> {
         format!("reeve group recover {name} --to {} {flags} --confirm {name}", self.forecast.new_group)
     }
 
-    /// The choices after a tenant's recovery has failed. The error may advise a flag that only `reeve group recover`
-    /// has, so each choice that needs a flag is a complete command.
+    /// Lists what the operator can do after a tenant's recovery has failed. The error may suggest a flag that `reeve
+    /// recover` does not have, so this prints the complete `reeve group recover` command with that flag.
     fn after_failure(&self, group: &GroupForecast, tenant: &TenantForecast, failed: &Outcome) -> String {
         let alone = |flag: &str| self.group_recover(group, &format!("--tenants {} {flag}", tenant.slug));
         let is_gap =
             |outcome: &&Outcome| outcome.state == State::NotRecovered && outcome.reason == WAL_MISSING;
-        // If a whole server is not restored, only the first tenant has the error. The other tenants have no code.
+        // If the restore of a whole server fails, only the group's first tenant gets the error code. So if this
+        // tenant has no code, look for a WAL gap in the other tenants' outcomes.
         let gap = match failed.reason.is_empty() {
             true => group.tenants.iter().filter_map(|other| self.known(other)).find(is_gap),
             false => Some(failed).filter(is_gap),
@@ -239,8 +241,8 @@ impl Facts<'_> {
     }
 }
 
-/// The time that an error advises for `--time`. The time is only quoted to the operator. `None` if the error names no
-/// time, or was cut off before the end of that time.
+/// Extracts the value that an error message suggests for `--time`. The value is only shown to the operator. Returns
+/// `None` if the message has no such value, or was truncated in the middle of it.
 fn advised_time(error: &str) -> Option<&str> {
     let time = error.rsplit_once("--time ")?.1.split_whitespace().next()?;
     time.parse::<jiff::Timestamp>().is_ok().then_some(time)

@@ -1,4 +1,4 @@
-//! Checks that the store could bring the recovered fleet back after another loss.
+//! Runs at the end of `reeve recover`. Checks that the backup store has the backups that another recovery would need.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,8 @@ use crate::session::Session;
 const REGISTRY_BACKUP_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(250);
 
-/// Waits for a backup of the registry from after the recoveries. Warns about each backup that the store still lacks.
+/// Waits for a registry backup that is newer than the recoveries. Warns if that backup does not appear, or if the new
+/// group has no base backup yet.
 pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &str) {
     let ends = recoveries.iter().filter_map(|recovery| recovery.end_time);
     let Some(ended) = ends.map(|time| (time.seconds, time.nanos)).max() else {
@@ -31,7 +32,8 @@ pub(super) async fn protect(admin: &Session, recoveries: &[Evacuation], group: &
     }
 }
 
-/// Returns false if no store gets a backup from after `ended` (seconds and nanoseconds) in time.
+/// Waits until a store has a registry backup taken at or after `ended`, a time in seconds and nanoseconds. Returns
+/// false on a timeout, or if no store gets registry backups.
 async fn wait_for_registry_backup(admin: &Session, ended: (i64, i32)) -> Result<bool, Failure> {
     let began = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! Checks the store, the key, this machine and the old fleet's addresses. No check changes anything.
+//! The read-only checks that `reeve recover` runs first. They cover the backup store, the key, this machine and the
+//! old fleet's addresses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(super) async fn run(
     let mut problems = Vec::new();
     if let Some(address) = nodes.iter().find(|address| answering.contains(*address)) {
         let what = format!("a server answers at {address}, which is the address of an old registry node");
-        let why = "two registries would give different orders, and write to the same store";
+        let why = "two registries would give the agents conflicting commands, and write to the same store";
         problems.push(Failure::new(Exit::Conflict, what, why).fix(
             "stop that server for good; if the old registry still works, use `reeve group recover` instead",
         ));
@@ -76,8 +77,8 @@ pub(super) async fn run(
     Ok(Checked { forecast, answering, postgres, problems })
 }
 
-/// Returns the addresses that accept a TCP connection. An old address that belongs to this machine is returned only if
-/// some process is listening on its port.
+/// Returns the addresses that accept a TCP connection. This machine may have taken over an old host's IP address. That
+/// alone does not count as an answer: a process must also be listening on the port.
 async fn answering(addresses: BTreeSet<String>) -> BTreeSet<String> {
     let probes = stream::iter(addresses).map(|address| async move {
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.clone())).await;

@@ -43,8 +43,8 @@ pub(super) async fn recover(
             lost.push((group, now));
             continue;
         }
-        // A group that sends heartbeats counts as answering. A firewall may block connections from this machine to a
-        // live server, and still let that server's agent reach the new node.
+        // A group whose agent sends heartbeats is alive, even if its addresses accepted no connection. A firewall may
+        // block connections from this machine to the server, and still let the server's agent reach the new node.
         if now.members.iter().any(sends_heartbeats) {
             answering.extend(group.addresses.iter().cloned());
         }
@@ -55,7 +55,8 @@ pub(super) async fn recover(
     record_work_by_hand(progress, admin).await?;
     progress.lost = lost.iter().map(|(group, _)| group.name.clone()).collect();
     progress.save(machine)?;
-    // Fence before the agent starts. Otherwise a second run could mistake the new server for a lost group's server.
+    // Fence before the agent starts. The new server may listen at a lost group's address, so a second run could
+    // otherwise conclude that the lost group is alive.
     for (_, now) in lost.iter().filter(|(_, now)| !now.fenced) {
         fence(&now.name, admin).await?;
     }
@@ -69,8 +70,8 @@ pub(super) async fn recover(
         let has_tenants = now.databases > 0;
         evacuations.extend(recover_group(machine, progress, group, has_tenants, admin).await?);
     }
-    // Read the recoveries again, because a later group's recovery may have brought back the tenant of an earlier
-    // group's unknown database.
+    // Fetch the recoveries again to update their lists of unknown databases. A database that one recovery reported as
+    // unknown may belong to a tenant that a later recovery has restored.
     for recovery in &mut evacuations {
         *recovery = evacuation::get(admin, &recovery.group).await?;
     }
@@ -84,8 +85,8 @@ pub(super) async fn recover(
     Ok(Recovered { answering, evacuations })
 }
 
-/// Records the tenants that an operator has recovered, reclaimed or deleted since the last run. The registry keeps only
-/// a group's last recovery, so that recovery may not list these tenants.
+/// Records the tenants that an operator has recovered, reclaimed or deleted since the last run. This reads the list of
+/// tenants, because the registry keeps only a group's last recovery, which might not mention them.
 async fn record_work_by_hand(progress: &mut Progress, admin: &Session) -> Result<(), Failure> {
     let api = admin.api()?;
     let listed = paging::all(|page_token| async move {
@@ -185,7 +186,7 @@ fn record(machine: &Machine, progress: &mut Progress, recovery: &Evacuation) -> 
     for tenant in &recovery.tenants {
         let outcome = Outcome::of(tenant);
         let known = progress.outcomes.entry(tenant.tenant_id.clone()).or_default();
-        // An old failure says nothing about a tenant that has since been recovered or deleted.
+        // Do not let an old failure overwrite the outcome of a tenant that has since been recovered or deleted.
         if outcome.state != State::NotRecovered || !matches!(known.state, State::Recovered | State::Deleted) {
             *known = outcome;
         }

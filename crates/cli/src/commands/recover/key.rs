@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use crate::failure::Failure;
 use crate::files;
 
-/// Returns the key as the text of a node's key file.
+/// Reads the key, and returns it in the format of a registry node's key file.
 pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let pasted = Zeroizing::new(files::read_text(path)?);
     normalise(&pasted).ok_or_else(|| {

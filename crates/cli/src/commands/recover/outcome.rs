@@ -14,7 +14,7 @@ pub(super) struct Outcome {
     /// The tenant has everything that was committed by this time. With the state `expected`, the time is an estimate.
     pub data_time: String,
     pub operation: String,
-    /// The error's code, which `reeve explain` knows. Empty if the recovery stopped before this tenant.
+    /// The error's code, for use with `reeve explain`. Empty if the recovery stopped before it reached this tenant.
     pub reason: String,
     pub error: String,
     pub warnings: Vec<String>,
@@ -26,7 +26,8 @@ pub(super) enum State {
     Recovered,
     /// A dry run predicts that the tenant will be recovered.
     Expected,
-    /// The tenant was deleted after the registry's backup, or an operator has given it up.
+    /// The tenant was deleted after the registry's backup was taken, or an operator has deleted it instead of
+    /// recovering it.
     Deleted,
     /// The tenant's operation needs an operator.
     Stuck,
@@ -56,8 +57,9 @@ impl Outcome {
         Outcome { state: State::Expected, method: method.to_owned(), data_time, ..Outcome::default() }
     }
 
-    /// The outcome for a tenant that an operator has recovered, reclaimed or deleted with another command. `now` is the
-    /// tenant in the registry. Returns `None` if the tenant is still on the group `from`, or does not serve yet.
+    /// The outcome for a tenant that an operator has recovered, reclaimed or deleted with another command. `now` is
+    /// the tenant's current record in the registry. Returns `None` if the tenant is still on the group `from`, or is
+    /// neither active nor suspended.
     pub(super) fn by_hand(now: Option<&v1::Tenant>, from: &str) -> Option<Outcome> {
         let Some(tenant) = now.filter(|tenant| tenant.state() != v1::tenant::State::Deleted) else {
             return Some(Outcome::deleted("it is no longer in the registry".to_owned()));

@@ -30,7 +30,7 @@ pub(super) struct Progress {
     pub cluster_id: String,
     pub node_id: u64,
     pub forecast: Forecast,
-    /// The new group's major version of PostgreSQL. `None`: the newest that is installed.
+    /// The new group's major version of PostgreSQL. `None` means the newest installed version.
     pub postgres: Option<u32>,
     /// The groups that this recovery has identified as lost. A later run cannot identify them by probing again,
     /// because the new server may be listening at a lost group's address.

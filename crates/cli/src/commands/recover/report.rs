@@ -234,8 +234,8 @@ mod tests {
         Report::new(&facts, &[], None, "")
     }
 
-    /// Each tenant's state and next step, if the only group is vn-1. Without `failures`, the report is a dry run's.
-    /// Each failure is a code and an error, in the order of the tenants.
+    /// Builds a report for one group, vn-1, and returns each tenant's state and next step. `failures` has an error
+    /// code and a message for each tenant, in order. If `failures` is empty, the report is for a dry run.
     fn rows(tenants: &[(u64, &str, Expected)], failures: &[(&str, &str)]) -> Vec<(State, String)> {
         let forecast = Forecast { groups: vec![group("vn-1", "vn", tenants)], ..forecast() };
         let restored = Restored { forecast, cluster_id: String::new(), node_id: 0 };
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_followed_by_complete_commands() {
+    fn the_advice_after_a_failure_gives_complete_commands() {
         let archive = Expected::Archive(Stamp(60_000));
         let tenants = [(1, "cho-ray", archive.clone()), (2, "tu-du", archive)];
         let command = |flags: &str| format!("reeve group recover vn-1 --to vn-3 {flags} --confirm vn-1");
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_was_being_created_is_reclaimed_and_never_deleted() {
+    fn the_advice_for_a_half_created_tenant_is_to_reclaim_it() {
         let tenants = [(2, "tu-du", Expected::Unfinished(Status::Provisioning))];
         let reclaim = format!("reeve tenant reclaim {} tu-du", TenantId::from_random(2));
         for failures in [&[][..], &[("WRONG_STATE", "only an active or a suspended tenant can be recovered")]]
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dry_run_does_not_expect_a_deleted_tenant_or_an_archive_with_a_gap() {
+    fn a_dry_run_predicts_no_recovery_for_a_deleted_tenant_or_after_a_wal_gap() {
         let gap = Expected::ArchiveWithGap("000000010000000000000007".to_owned());
         let rows = rows(&[(1, "cho-ray", Expected::Deleted { is_erased: true }), (2, "tu-du", gap)], &[]);
         assert_eq!((rows[0].0, rows[1].0), (State::Deleted, State::NotRecovered));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_shows_the_time_reached_and_never_the_time_expected() {
+    fn a_real_run_reports_the_restored_time_and_not_the_forecast() {
         let restored = Restored { forecast: forecast(), cluster_id: String::new(), node_id: 0 };
         let mut progress = Progress::new(restored, "file:///mnt/backups", String::new(), Some(15));
         progress.lost.insert(Name::parse("vn-1").unwrap());

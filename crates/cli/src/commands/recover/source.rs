@@ -22,7 +22,7 @@ use crate::failure::Failure;
 pub(super) struct Source {
     /// The store's URL, in the form in which the registry records it.
     pub url: String,
-    /// The text of a node's key file.
+    /// The root key or the recovery key, in the format of a registry node's key file.
     pub key: Zeroizing<String>,
     snapshot: Option<String>,
     s3: Option<S3>,

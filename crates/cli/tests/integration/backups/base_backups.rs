@@ -1,4 +1,5 @@
-//! Tests damaged base backups and WAL, the commands that take and verify base backups, and drills by time.
+//! Tests how damaged base backups and WAL are handled. Also tests the commands that take and verify base backups, and
+//! point-in-time restore drills.
 
 use std::fs;
 
@@ -23,7 +24,7 @@ async fn a_damaged_base_backup_is_skipped_recorded_and_replaced() -> Result<()> 
     let (early, _) = moment(&app).await?;
     app.expect(&format!("backup base create {GROUP}"), 0, &["full"])?;
     app.expect(&format!("backup base verify {GROUP}"), 0, &["verified"])?;
-    // A base backup can be restored from the second after its end.
+    // A restore can use a base backup only if the target time is in a later second than the backup's end.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let (time, digest) = moment(&app).await?;
     app.admit("hue", 1).await?;

@@ -36,7 +36,7 @@ pub async fn is_never_restored(app: &Hospitals<'_>) -> Result<()> {
         fs::write(object, intact)?;
         app.expect(&format!("backup verify hue {}", own.id), 0, &[])?;
     }
-    // A backup that only lacks its key is not damaged.
+    // If the tenant's key is missing or wrong, the backup must be reported as having no key, and not as damaged.
     let key = key_of(manifest);
     let intact = fs::read(&key)?;
     for bytes in [None, Some(fs::read(key_of(&others[1]))?), Some(b"text".to_vec())] {

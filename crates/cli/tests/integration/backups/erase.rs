@@ -41,7 +41,8 @@ async fn logins_follow(app: &Hospitals<'_>) -> Result<()> {
         Ok(())
     };
     app.back_up("hue").await?;
-    // The backup contains grants to the reader. They must not carry over to a copy, which is another tenant.
+    // The backup contains grants to the read-only login. A copy restored from it is a different tenant, and must not
+    // get those grants.
     app.expect("restore hue --backup latest --as copy", 0, &[])?;
     app.expect("isolation scan copy", 0, &[])?;
     app.done(app.start_restore("hue", "latest").await?).await?;
@@ -117,7 +118,7 @@ fn save(app: &Hospitals<'_>, store: &Path, name: &str) -> Result<String> {
     Ok(saved)
 }
 
-/// Checks that once the old keys are retired and dropped, no current key decrypts the erased tenant's backups.
+/// Retires and drops the old keys, and then checks that no current key decrypts the erased tenant's backups.
 ///
 /// `saved` holds two copies of the store from before the erasure. The first was made before the cluster had a key
 /// ring, and the second was made with a key ring.

@@ -1,4 +1,5 @@
-//! Schemas that a plain dump and restore would break are restored exactly, or their differences are reported.
+//! Tests schemas that would not survive a plain `pg_dump` and `pg_restore`. Reeve must either restore them exactly, or
+//! report the differences.
 
 use anyhow::{Context, Result, ensure};
 
@@ -74,7 +75,8 @@ const CASES: [(&str, &str, &str); 9] = [
         "1001|1",
     ),
     (
-        // The last two cases have values that a backup preserves and an export does not.
+        // This case and the next have stored values that change if they are recomputed. A backup preserves those
+        // values, but an export does not.
         "CREATE FUNCTION vat(n numeric) RETURNS numeric LANGUAGE sql IMMUTABLE AS $$ SELECT n * 0.08 $$;
          CREATE TABLE invoice (net numeric, tax numeric GENERATED ALWAYS AS (vat(net)) STORED, paid boolean DEFAULT false);
          INSERT INTO invoice VALUES (100);

@@ -146,7 +146,7 @@ pub(crate) async fn add_with_defaults(
     add(Add { url, region: region.to_owned(), bucket, ..Add::default() }, session).await.map(drop)
 }
 
-/// Parses a store's URL. Fails if a folder comes with bucket options.
+/// Parses a store's URL. Fails if the URL names a folder and the user also gave bucket options.
 pub(crate) fn location_of(url: &str, bucket: &Bucket) -> Result<Location, Failure> {
     let location = Location::parse(url);
     let location = location.map_err(|why| Failure::usage(NOT_ADDED, why.replace("backup.s3", "--help")))?;
@@ -225,9 +225,8 @@ async fn gets_registry_backups(session: &Session, name: &str) -> bool {
     stores.iter().any(|store| store.name == name && store.registry_backups.is_some())
 }
 
-/// Prints a note if the region's new backups are not copied, although an earlier store of the region has a copy. New
-/// backups go to the added store. A copy mirrors one particular store, so it does not cover a store that is added
-/// later.
+/// Prints a note if an earlier store of the region has a copy, but the added store has no copy. A copy mirrors only
+/// one store. The region's new backups go to the added store, so they are not copied.
 async fn note_missing_copy(session: &Session, added: &v1::Store) {
     let stores = list(session).await.map(|listed| listed.stores).unwrap_or_default();
     let in_region = stores.iter().filter(|store| store.region == added.region);

@@ -14,7 +14,7 @@ use crate::args::dry_run::DryRunArgs;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// The advice for a folder that has lost log entries.
+/// The advice to print if the data folder has lost log entries.
 const OTHERS: &str = "if another node's folder survived, recover from that folder too, and keep the result with the higher revision";
 
 /// Create a new cluster from a surviving node's data folder; starts nothing

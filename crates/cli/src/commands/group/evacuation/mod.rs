@@ -166,8 +166,8 @@ async fn poll(session: &Session, mut evacuation: Evacuation) -> Result<Evacuatio
 #[derive(Default)]
 struct RunningMoves {
     meter: Meter,
-    /// The last message printed for each tenant. The message explains why the move is offline, or why the tenant has
-    /// not yet switched to the finished copy.
+    /// The last message printed for each tenant. The message explains why the tenant cannot move online, or why the
+    /// tenant has not switched yet although its database has been copied.
     reported: BTreeMap<String, String>,
 }
 
@@ -201,8 +201,8 @@ impl RunningMoves {
     }
 }
 
-/// Returns why the tenant was not moved. For a tenant that was moved, returns any accepted differences between the
-/// copy and its source.
+/// Returns why the tenant was not moved. If the tenant was moved, returns any differences between its old and its new
+/// database that the user accepted.
 pub(crate) fn error_of(tenant: &EvacuatedTenant) -> String {
     match (tenant.state(), tenant.reason.as_str()) {
         (State::Refused | State::Deleted, _) | (_, "") => tenant.error.clone(),

@@ -71,8 +71,8 @@ struct Report {
 struct Outcome {
     tenant: String,
     recovered: bool,
-    /// True if the tenant was not recovered because it had been deleted or erased. The registry still listed the
-    /// tenant, because the registry was restored from a backup that is older than the deletion.
+    /// True if the recovery skipped the tenant because it had been deleted or erased. The registry can still list such
+    /// a tenant if the registry itself was restored from a backup older than the deletion.
     deleted: bool,
     /// "server", "archive" or "backup".
     method: String,

@@ -54,8 +54,8 @@ impl UnknownDatabases {
     }
 }
 
-/// The warning to print after a recovery has ended. There is a warning if the recovery found unknown databases. There
-/// is also a warning if the registry was restored from a backup and the recovery did not search the WAL archive.
+/// The warning to print after a recovery that found unknown databases. A registry that was restored from a backup may
+/// lack newer tenants, so in that case this also warns if the recovery did not search the WAL archive.
 pub(crate) fn warning(recovery: &Evacuation) -> Option<String> {
     let group = &recovery.group;
     if !recovery.archive_listed {

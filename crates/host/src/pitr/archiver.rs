@@ -30,7 +30,7 @@ pub(super) async fn run(pitr: Pitr) {
         let has_ended = host.mode() == Mode::Primary && host.while_primary(term(&pitr)).await.is_none();
         *pitr.archive.lock() = keep::Archive::Unknown;
         // Turn archiving off once this member is no longer the primary. By the time the member is promoted again, the
-        // group may have another repository.
+        // group may use a different repository.
         if has_ended || host.mode() == Mode::Standby {
             wal::stop_archiving(host);
         }

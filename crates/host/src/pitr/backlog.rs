@@ -36,8 +36,8 @@ struct Backlog {
     disk_bytes: u64,
 }
 
-/// Returns an error if unarchived WAL is piling up. The agent would also notice the fault when a [`wal::Mark`] is not
-/// archived in time. But that takes longer, and a small disk could be full by then.
+/// Returns an error if unarchived WAL is piling up. The agent also tests archiving with a [`wal::Mark`], but that test
+/// takes longer to fail, and a small disk could be full by then.
 pub(super) async fn fault(host: &Host) -> Option<Error> {
     let backlog = Backlog::of(host).filter(|backlog| backlog.segments > USUAL_SEGMENTS)?;
     let is_failing = sqlx::query_scalar(IS_FAILING).fetch_one(host.server()).await;
@@ -88,7 +88,7 @@ async fn release_discarded(host: &Host) -> Result<(), Error> {
     Ok(())
 }
 
-/// The files with which PostgreSQL marks the segments that wait for the archive.
+/// PostgreSQL's `.ready` files, one for each segment that is waiting to be archived.
 fn waiting_segments(host: &Host) -> impl Iterator<Item = fs::DirEntry> {
     let folder = host.settings().data_dir.join("pg_wal/archive_status");
     let files = fs::read_dir(folder).into_iter().flatten().flatten();

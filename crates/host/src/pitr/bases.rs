@@ -1,5 +1,5 @@
-//! Follows the registry's orders about base backups: tells the writer when a full backup is wanted, verifies the
-//! repository, and keeps the results for the next report.
+//! Carries out the registry's orders about base backups. This module decides when the archiving task must take a full
+//! backup, verifies the pgBackRest repository, and keeps the results for the next report to the registry.
 
 use std::collections::BTreeSet;
 
@@ -20,14 +20,15 @@ use super::pgbackrest::PgBackRest;
 pub(super) struct Bases {
     orders: BaseBackupOrders,
     pub(super) report: BaseBackupReport,
-    /// The request whose backup has finished. The request is answered with the next listing, which shows that backup.
+    /// The number of a request whose backup has finished. The agent delays its answer until it next lists the
+    /// repository, so that the same report includes the new backup.
     taken: Option<u64>,
     /// The running verification, if any. Dropping the set stops the verification.
     verifying: JoinSet<BaseBackupOutcome>,
 }
 
 impl Bases {
-    /// Takes the registry's current orders. Returns whether they may need a base backup that is not running yet.
+    /// Stores the registry's current orders. Returns whether the orders may require a new base backup.
     pub(super) fn follow(&mut self, orders: BaseBackupOrders) -> bool {
         let has_new_damage = !orders.full_after.is_empty() && orders.full_after != self.orders.full_after;
         let has_other_gaps = orders.damaged_segments != self.orders.damaged_segments;
@@ -39,7 +40,7 @@ impl Bases {
         self.orders.damaged_segments.iter().filter_map(|name| Segment::parse(name)).collect()
     }
 
-    /// The number of the request for a full backup, unless that backup has ended.
+    /// The number of the pending request for a full backup. `None` once that backup has finished or failed.
     pub(super) fn open_request(&self) -> Option<u64> {
         let answered = self.taken.unwrap_or(number_of(self.report.created.as_ref()));
         (self.orders.create > answered).then_some(self.orders.create)
@@ -73,8 +74,8 @@ impl Bases {
         }
     }
 
-    /// Collects the result of a finished verification, and starts a requested one in the background. Returns whether
-    /// a verification has just finished.
+    /// Collects the result of a finished verification. Starts a new verification in the background if the registry has
+    /// requested one. Returns whether a verification has just finished.
     pub(super) fn verify_if_due(&mut self, pgbackrest: &PgBackRest) -> bool {
         let finished = self.verifying.try_join_next().and_then(Result::ok);
         let has_finished = finished.is_some();
@@ -102,8 +103,9 @@ fn failed(request: u64, error: &Error) -> BaseBackupOutcome {
     BaseBackupOutcome { request, error: error.to_string(), ..BaseBackupOutcome::default() }
 }
 
-/// Reads the whole repository. pgBackRest reports a failed read as damage, whatever the cause. So damage counts only if
-/// a second pass finds it too, and the repository can be listed after each pass.
+/// Verifies the whole repository. pgBackRest reports any failed read as damage, even if the store was only
+/// unreachable. Damage therefore counts only if two passes both find it. Each pass also lists the repository
+/// afterwards, and fails if the store is unreachable.
 async fn verify(pgbackrest: &PgBackRest, request: u64) -> Result<BaseBackupOutcome, Error> {
     let mut bases = pgbackrest.bases().await?;
     let mut found = Pass::run(pgbackrest, &mut bases).await?;
@@ -120,7 +122,7 @@ async fn verify(pgbackrest: &PgBackRest, request: u64) -> Result<BaseBackupOutco
     Ok(BaseBackupOutcome { request, error, intact, damaged, damaged_segments })
 }
 
-/// What one pass over the repository found.
+/// The results of one verification pass over the repository.
 struct Pass {
     /// The labels of the intact base backups.
     valid: Vec<String>,
@@ -131,7 +133,7 @@ struct Pass {
 }
 
 impl Pass {
-    /// Also removes from `bases` the base backups that expired during the pass.
+    /// Runs one pass. Base backups that expired during the pass are removed from `bases`.
     async fn run(pgbackrest: &PgBackRest, bases: &mut Vec<Base>) -> Result<Pass, Error> {
         let verified = pgbackrest.verify().await?;
         let listing = pgbackrest.list().await?;
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_damaged_segments_causes_one_listing() {
+    fn the_repository_is_listed_once_when_the_set_of_damaged_segments_changes() {
         let mut bases = Bases::default();
         let segment = Segment { timeline: 1, number: 5 };
         let orders = BaseBackupOrders { damaged_segments: vec![segment.to_string()], ..Default::default() };
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_wal_that_fails_in_both_passes_counts() {
+    fn wal_counts_as_damaged_or_missing_only_if_both_passes_agree() {
         let segments = |numbers: &[u64]| -> BTreeSet<Segment> {
             numbers.iter().map(|&number| Segment { timeline: 1, number }).collect()
         };
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_answered_by_a_failure_or_by_the_listing_after_its_backup() {
+    fn a_failed_backup_is_reported_at_once_and_a_successful_backup_after_the_next_listing() {
         let mut bases = Bases::default();
         let create = |create| BaseBackupOrders { create, ..BaseBackupOrders::default() };
         assert!(bases.follow(create(1)) && bases.wants_full(&[]));

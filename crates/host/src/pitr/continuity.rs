@@ -1,4 +1,4 @@
-//! Finds the gaps in a WAL archive, which pgBackRest's own `verify` and `info` do not report.
+//! Finds the gaps in a WAL archive. pgBackRest's own `verify` and `info` commands do not report gaps.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +120,8 @@ impl Run {
         (self.first_number()..=self.last.number).rev().map(|number| history.segment(number))
     }
 
-    /// The segment in which a replay ended at `lsn`, unless the replay reached the run's last segment.
+    /// Checks whether a replay that ended at `lsn` stopped before the run's last segment. If so, returns the segment
+    /// in which the replay stopped.
     pub(super) fn unfinished(&self, history: &History, lsn: u64) -> Option<Segment> {
         (!self.last.is_reached_by(lsn)).then(|| history.segment(lsn / SEGMENT_BYTES))
     }

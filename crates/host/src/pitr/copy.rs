@@ -39,7 +39,7 @@ const INFO_FILES: [&str; 4] = [
     "backup/reeve/backup.info",
 ];
 
-/// What one pass achieved.
+/// The result of one pass of copying.
 pub struct Copied {
     /// Whether the copy can be recovered up to the point that the original had reached when the pass began.
     pub is_current: bool,
@@ -157,7 +157,8 @@ impl Sources {
     }
 }
 
-/// The same repository, in its store's copy. The registry records damaged base backups only for the original.
+/// Returns the settings for reading the same repository from the second store. `bases` is cleared, because the
+/// registry's list of damaged base backups applies only to the original.
 fn in_copy(repository: &WalRepository) -> WalRepository {
     WalRepository { store: repository.copy.clone(), copy: None, bases: None, ..repository.clone() }
 }
@@ -181,7 +182,7 @@ fn plan<'a>(labels: &[&str], files: &'a BTreeSet<String>, present: &BTreeSet<Str
         match (info, name.strip_prefix(BACKUPS).and_then(|rest| rest.split_once('/'))) {
             (Some(rank), _) => ordered.push((labels.len() + rank, false, name.as_str())),
             (None, None | Some(("backup.history", _))) => plan.unordered.push(name),
-            // This leaves out a running backup, and the link `latest`.
+            // Copy only the backups in `labels`. That skips a running backup and the `latest` link.
             (None, Some((label, file))) => {
                 let rank = labels.iter().position(|known| *known == label);
                 ordered.extend(rank.map(|rank| (rank, file == MANIFEST, name.as_str())));

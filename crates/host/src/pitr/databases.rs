@@ -24,7 +24,8 @@ const TENANTS: &str = "SELECT left(name, 14), bool_or(is_own) FROM ( \
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Tenants {
     pub databases: Vec<String>,
-    /// The tenants that have only roles or side databases.
+    /// The tenants that have no main database, but still have roles or other databases, such as one that a restore
+    /// replaced.
     pub leftovers: Vec<String>,
 }
 
@@ -61,8 +62,8 @@ impl Tenants {
         tenants
     }
 
-    /// Renders the file in which this list is saved for a restored server. The file has a format version, and then one
-    /// line per tenant.
+    /// Formats the list so that it can be saved in a file. The first line is the format version, followed by one line
+    /// per tenant.
     pub(super) fn to_text(&self) -> String {
         let databases = self.databases.iter().map(|id| format!("database {id}\n"));
         let leftovers = self.leftovers.iter().map(|id| format!("leftover {id}\n"));
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_saved_list_is_read_back_only_in_its_own_format() {
+    fn a_saved_list_is_read_back_and_an_unknown_format_version_is_rejected() {
         let tenants = Tenants::from_rows(vec![("t_1".to_owned(), true), ("t_2".to_owned(), false)]);
         assert_eq!(tenants.to_text(), "1\ndatabase t_1\nleftover t_2\n");
         assert_eq!(Tenants::from_text(&tenants.to_text()), Some(tenants));

@@ -14,15 +14,14 @@ use crate::handle::Host;
 use crate::mode::Mode;
 
 const SEGMENT_MB: u64 = SEGMENT_BYTES >> 20;
-/// The `wal_keep_size` that every member of a group with standbys has by default. The setting changes in steps of this
-/// size.
+/// The default `wal_keep_size` in a group with standbys. The setting changes in steps of this size.
 const USUAL_MB: u64 = 1_024;
 /// Extra space for the WAL that is written before the standbys have raised their setting.
 const MARGIN_MB: u64 = 512;
 /// The largest `wal_keep_size`.
 const ALL_MB: u64 = i32::MAX as u64;
 
-/// What a primary knows of its group's archive.
+/// The state of the group's WAL archive, as far as the primary knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Archive {
     /// The registry has not answered yet.

@@ -189,7 +189,7 @@ impl PgBackRest {
 }
 
 impl Listing {
-    /// If the run ends before the archive does, names the missing file that causes the gap.
+    /// If this run of WAL segments ends at a gap, returns a description of the missing file.
     pub(super) fn gap_after(&self, run: &Run) -> Option<String> {
         let history =
             || self.missing_history.as_ref().map(|name| format!("the timeline history file {name}"));

@@ -39,7 +39,7 @@ use reeve_database::Error;
 
 use crate::handle::Host;
 
-/// The code of an error that a damaged base backup caused.
+/// The error code for a damaged base backup.
 const BASE_DAMAGED: &str = "BASE_BACKUP_DAMAGED";
 
 /// A handle to the archiving tasks and the scratch server. Cheap to clone.

@@ -80,7 +80,7 @@ impl PgBackRest {
         PgBackRest { host: host.clone(), folder, path: None, files: Vec::new() }
     }
 
-    /// Whether the configuration on disk is as it was written.
+    /// Whether the configuration files on disk still match `self.files`.
     pub(super) fn is_intact(&self) -> bool {
         let mut files = self.files.iter();
         files.all(|(name, text)| {
@@ -136,7 +136,7 @@ impl PgBackRest {
     pub(super) async fn verify(&self) -> Result<Verified, Error> {
         let mut output = String::new();
         let ran = self.execute(&damage::VERIFY, "info", FILE_TIMEOUT, |line| output += line).await;
-        // The result follows the log, and begins with the stanza's name.
+        // pgBackRest prints its log lines first and the result last. The result begins with the stanza's name.
         let result = output.rfind("stanza: ").map_or("", |start| &output[start..]);
         let unreadable = || archive_error(format!("pgbackrest verify failed: {}", summary(result)));
         Verified::parse(&output).ok_or_else(|| ran.err().unwrap_or_else(unreadable))

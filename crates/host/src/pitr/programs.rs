@@ -8,7 +8,7 @@ use tokio::process::Command;
 use super::config::check_version;
 use crate::installation::binaries;
 
-/// Checks that PostgreSQL is installed, with a pgBackRest that supports it. Returns both versions, for the user.
+/// Checks that PostgreSQL and a compatible pgBackRest are installed. Returns a message that names both versions.
 pub async fn check_programs(bin_dir: Option<&Path>, data_dir: &Path) -> Result<String, Error> {
     let version = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
     let bin_dir = binaries::find(bin_dir, version.as_deref().map(str::trim)).await?;

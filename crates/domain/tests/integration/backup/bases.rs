@@ -1,4 +1,5 @@
-//! Tests the record of base backups and their damage, the requests to take and verify them, and the drills by time.
+//! Tests how the registry tracks base backups and their damage, requests to take or verify base backups, and
+//! point-in-time restore drills.
 
 use reeve_domain::backup::restore::{Point, window};
 use reeve_domain::backup::wal_archive::bases::{self, Base, Job, Outcome, Request};
@@ -62,7 +63,7 @@ fn start_drill(world: &mut TestCluster, scheduled: bool) -> Result<OperationId, 
 }
 
 #[test]
-fn a_damaged_full_backup_leaves_the_window_and_alerts_until_a_new_full_backup_exists() {
+fn a_damaged_full_backup_shrinks_the_restore_window_and_alerts_until_it_is_replaced() {
     let mut world = archiving();
     let start = world.now;
     world.now += 3 * HOUR;
@@ -82,7 +83,7 @@ fn a_damaged_full_backup_leaves_the_window_and_alerts_until_a_new_full_backup_ex
     assert_eq!(window_start(&world), Some(start + 3 * HOUR));
     assert!(world.alerting(Kind::BaseBackupDamaged).is_empty());
     assert_refused(world.start_restore(1, at(start + HOUR)), "because its base backups are damaged");
-    // A copy of the store may still have the earlier times.
+    // Once the store has a copy, the restore is accepted, because the base backup may be intact in the copy.
     world.backup(backup::Command::AddStore(copy("far", "wal", "vn"))).unwrap();
     world.start_restore(1, at(start + HOUR)).unwrap();
 
@@ -180,7 +181,7 @@ fn a_verification_answers_its_request_once_and_clears_repaired_damage() {
 }
 
 #[test]
-fn each_group_is_drilled_by_time_on_the_schedule_and_a_failure_alerts() {
+fn point_in_time_drills_run_on_schedule_and_a_failure_raises_an_alert() {
     let mut world = archiving();
     assert_refused(start_drill(&mut world, false), "cannot be restored to any time");
     let start = world.now;

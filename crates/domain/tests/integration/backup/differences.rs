@@ -55,7 +55,7 @@ pub fn loaded_with_gap(world: &TestCluster, operation: &OperationId) -> Command 
 }
 
 #[test]
-fn a_restore_records_the_versions_beyond_a_gap() {
+fn a_restore_records_the_schema_versions_that_were_applied_after_a_gap() {
     let mut world = cluster();
     world.back_up(1);
     for expected in [vec![LOADED_VERSION + 2], vec![]] {
@@ -93,7 +93,7 @@ fn accepting_differences_needs_version_10_and_an_agent_that_supports_it() {
 }
 
 #[test]
-fn accepting_only_definitions_needs_version_12_and_an_agent_that_still_refuses_rows() {
+fn accepting_only_differences_in_definitions_needs_version_12_and_an_agent_that_supports_it() {
     let mut world = cluster();
     world.state.cluster.version = version::RELEASE_0_4;
     world.back_up(1);

@@ -57,7 +57,7 @@ fn a_deleted_tenant_can_be_restored_only_to_a_time_before_its_deletion_began() {
 }
 
 #[test]
-fn a_tenant_that_was_given_up_is_restored_from_the_archive_of_its_lost_group() {
+fn an_abandoned_tenant_can_be_restored_from_the_archive_of_its_lost_group() {
     let mut world = archiving();
     let start = world.now;
     world.now += HOUR;

@@ -408,7 +408,7 @@ fn a_state_with_backups_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_state_with_a_store_without_registry_backups_is_read_as_it_was_written() {
+fn a_store_that_excludes_registry_backups_is_read_as_it_was_written() {
     let mut world = cluster();
     world.backup(Backup::AddStore(without_registry())).unwrap();
     let state = gold::kept("state.v12/stores_without_registry", &world.state);
@@ -416,7 +416,7 @@ fn a_state_with_a_store_without_registry_backups_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_state_with_a_check_and_a_copy_is_read_as_it_was_written() {
+fn a_state_with_a_store_check_and_a_store_copy_is_read_as_it_was_written() {
     let mut world = cluster();
     world.backup(Backup::AddStore(copy("far", "vn", "vn"))).unwrap();
     world.backup(Backup::CheckStore(folder_store("new", "vn"))).unwrap();

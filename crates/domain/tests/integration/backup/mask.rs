@@ -133,7 +133,7 @@ fn newer_mask_rules_need_release_0_3_and_weak_rules_count_as_unmasked() {
 }
 
 #[test]
-fn bad_noise_and_bad_paths_are_refused() {
+fn invalid_noise_rules_and_invalid_json_paths_are_refused() {
     for (word, value, expected) in [
         ("noise", "0", "above 0"),
         ("noise", "101%", "at most 100%"),
@@ -184,7 +184,7 @@ fn a_masking_key_is_rewrapped_while_it_is_needed_and_then_removed() {
 }
 
 #[test]
-fn upgraded_cluster_removes_the_rules_of_a_finished_operation() {
+fn an_upgraded_cluster_removes_the_masking_rules_of_a_finished_operation() {
     for (version, is_kept) in [(version::RELEASE_0_2, true), (version::RELEASE_0_3, false)] {
         let mut world = able_to_mask();
         world.state.cluster.version = version;

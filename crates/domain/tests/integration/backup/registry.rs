@@ -38,7 +38,7 @@ fn scheduled_backup(world: &mut TestCluster) {
 }
 
 #[test]
-fn the_registry_uses_the_first_store_that_may_hold_it_and_that_stores_copy() {
+fn registry_backups_go_to_the_first_allowed_store_and_to_its_copy() {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     world.backup(Command::AddStore(copy("far", "vn", "vn"))).unwrap();
@@ -46,7 +46,7 @@ fn the_registry_uses_the_first_store_that_may_hold_it_and_that_stores_copy() {
     allow(&mut world, "far", "vn", false);
     assert_eq!(chosen(&world), ["vn"]);
     allow(&mut world, "vn", "vn", false);
-    // Changing a store's other settings keeps the mark.
+    // The store stays excluded from registry backups when its other settings change.
     world.backup(add_store("vn", "vn")).unwrap();
     assert_eq!(chosen(&world), ["eu"]);
     assert!(!registry::needs_store(&world.state));
@@ -122,12 +122,12 @@ fn a_burst_of_backups_does_not_displace_the_hourly_ones() {
     let newest = (0..5).map(|nth| last - nth * 1_000);
     let expected: Vec<Stamp> = newest.chain((25..=72).rev().map(|hour| hour * HOUR)).map(Stamp).collect();
     assert_eq!(tidy(None, last), expected);
-    // An erasure's receipt relies on this limit.
+    // All backups except the newest expire after `KEPT_MS`. The receipt for a tenant's erasure relies on this limit.
     assert_eq!(tidy(None, last + registry::KEPT_MS), [Stamp(last)]);
 }
 
 #[test]
-fn a_backup_is_overdue_only_if_changes_have_waited() {
+fn a_backup_is_overdue_only_if_changes_have_waited_too_long_to_be_backed_up() {
     let newest = Some(Newest { taken: Stamp(HOUR), revision: Revision(7) });
     let mut seen = Observation::default();
     seen.advance(Revision(7), Stamp(0));

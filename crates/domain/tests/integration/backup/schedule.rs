@@ -56,7 +56,7 @@ fn two_years_of_the_schedule_keep_daily_weekly_monthly_and_yearly_backups() {
 }
 
 #[test]
-fn backups_are_spread_over_the_day_and_limited_on_a_group() {
+fn backups_are_spread_over_the_day_and_limited_per_group() {
     let mut world = cluster();
     for number in (1..=48u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
         world.create(number, &format!("c-{number}"), "vn", None).outcome.unwrap();

@@ -85,7 +85,7 @@ fn remove(store: &str, force: bool) -> Command {
 }
 
 #[test]
-fn a_check_changes_no_store_and_passes_if_members_see_each_others_markers() {
+fn a_store_check_saves_no_settings_and_passes_if_members_see_each_others_markers() {
     for (seen, passes) in [(&["vn-1"][..], true), (&[], false)] {
         let mut world = archiving();
         let stores = world.state.backup_stores.clone();

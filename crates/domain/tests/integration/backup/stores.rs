@@ -12,7 +12,7 @@ fn remove(store: &str, force: bool) -> Command {
 }
 
 #[test]
-fn a_region_without_a_store_alerts_and_takes_no_backup() {
+fn a_region_without_a_store_raises_an_alert_and_takes_no_backup() {
     let mut world = cluster();
     assert_eq!(world.alerting(Kind::BackupStoreMissing), ["eu"]);
     assert_refused(world.start_backup(3), "reeve backup store add URL --region eu");

@@ -46,7 +46,7 @@ pub fn at(ms: u64) -> Point {
     Point::Time(ms as i64 * 1_000)
 }
 
-/// Returns the WAL archive that a restore would read, if any, and cancels the restore.
+/// Cancels a restore. Returns the WAL archive that the restore would have read, if any.
 pub fn archive_of(world: &mut TestCluster, operation: &OperationId) -> Option<ArchiveRef> {
     let Some(Task::Restore(restore)) = world.op(operation).task.as_deref().cloned() else {
         panic!("not a restore");

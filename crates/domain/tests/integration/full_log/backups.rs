@@ -1,4 +1,5 @@
-//! The part of the full log in which a tenant is backed up, restored, deleted and undeleted.
+//! Adds commands to the sample Raft log. In this part of the log, a tenant is backed up, restored, deleted and
+//! undeleted.
 
 use reeve_domain::backup::Command;
 use reeve_domain::backup::restore::Point;
@@ -14,7 +15,8 @@ use crate::fixture::{TestCluster, name};
 pub fn life_cycle(world: &mut TestCluster) {
     world.create(90, "lyon", "eu", None);
     super::done(world, 90);
-    // The next three attempts are refused: first there is no store, then there is no backup, then the agent is too old.
+    // Three commands are refused: a backup without a store, a restore without a backup, and a backup by an agent that
+    // is too old.
     let _ = world.start_backup(90);
     world.backup(add_store("eu", "eu")).unwrap();
     let _ = world.start_restore(90, Point::Latest);

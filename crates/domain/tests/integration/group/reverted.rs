@@ -1,4 +1,5 @@
-//! Tests how the registry notices a primary that went back in time, and how an operator resumes it.
+//! Tests how the registry detects a primary that went back in time (lost WAL that it had already flushed), and how an
+//! operator resumes that primary. A "mark" is the highest WAL position that a primary has reported.
 
 use reeve_domain::backup::wal_archive::{self, ArchiveRef, Generation, LaterArchive, Range};
 use reeve_domain::cluster::version;
@@ -52,7 +53,8 @@ fn resume(world: &mut TestCluster, requested: Requested) -> Result<(), Refusal> 
     world.say(Command::Reverted(order)).outcome.map(drop)
 }
 
-/// Handles a report as the leader does, and returns the position that the agent compares with its own.
+/// Handles a report as the leader does. Returns the highest position that was known before the report. An agent
+/// compares its server's position with that value.
 fn sync(
     world: &mut TestCluster,
     memory: &mut Option<Mark>,
@@ -69,7 +71,7 @@ fn sync(
 }
 
 #[test]
-fn the_mark_only_rises_and_reaches_the_log_only_on_request() {
+fn the_mark_never_decreases_and_is_committed_only_when_the_agent_asks() {
     let (mut world, mut memory) = (TestCluster::hospital(), None);
     let revision = world.state.revision;
     assert_eq!(sync(&mut world, &mut memory, at(1, 500), false), None);
@@ -111,7 +113,7 @@ fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
     assert!(wal_archive::wanted(&world.state, group(&world), 42).unwrap().epoch > listed.archive.epoch);
 
     sync(&mut world, &mut None, at(1, 200), false);
-    assert!(world.state.is_reverted(&vn_1), "a delayed report must not end the finding");
+    assert!(world.state.is_reverted(&vn_1), "the group must stay reverted after a delayed report");
     sync(&mut world, &mut None, at(2, 200), false);
     assert!(world.state.is_steady(&vn_1) && world.alerting(Kind::ServerReverted).is_empty());
     assert!(wal_archive::find(&world.state, &listed.archive).is_some());
@@ -119,7 +121,7 @@ fn a_reverted_server_waits_for_a_choice_and_then_writes_a_new_archive() {
 }
 
 #[test]
-fn a_later_archive_belongs_to_the_same_group_and_server() {
+fn an_archive_counts_as_later_only_within_the_same_group_and_server() {
     for (folder, expected) in [
         ("vn-1.42.10", Some((10, 0))),
         ("vn-1.42.2-1", Some((2, 1))),
@@ -136,7 +138,7 @@ fn a_later_archive_belongs_to_the_same_group_and_server() {
 }
 
 #[test]
-fn a_resume_follows_an_archive_that_only_the_store_knows() {
+fn a_resume_uses_archives_that_are_in_the_store_but_unknown_to_the_registry() {
     for (requested, wal_key) in [(Requested::Replay, 0), (Requested::FromHere, 1)] {
         let (mut world, vn_1) = (archiving(), name("vn-1"));
         let listed = report(&world, "vn-1", &[(world.now, world.now)]);
@@ -175,7 +177,10 @@ fn a_resume_follows_an_archive_that_only_the_store_knows() {
         assert_eq!(known, all[..if wal_key == 0 { 3 } else { 2 }]);
         let expired =
             |ms: u64| wal_archive::expired(&world.state, group(&world), Stamp(world.now + ms)).is_some();
-        assert!(!expired(0) && expired(2 * week_ms), "the retention must count from the resume");
+        assert!(
+            !expired(0) && expired(2 * week_ms),
+            "the retention period must start when the group is resumed"
+        );
     }
 }
 

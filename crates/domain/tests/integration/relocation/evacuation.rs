@@ -17,7 +17,7 @@ use crate::backup::wal_archive::{archiving, report, send};
 use crate::fixture::{TestCluster, name};
 
 /// A cluster whose group vn-1 is lost and fenced. vn-1 has the tenants cho-ray (1) and bach-mai (2), and a WAL archive
-/// up to now. vn-2 is empty.
+/// that reaches the present. vn-2 is empty.
 pub fn lost() -> TestCluster {
     let mut world = archiving();
     world.back_up(1);
@@ -306,7 +306,7 @@ fn a_recovery_time_must_be_in_the_archive_and_after_the_tenant_joined_the_group(
 }
 
 #[test]
-fn a_tenant_that_the_archive_lacks_is_restored_from_its_backup() {
+fn a_tenant_that_is_missing_from_the_archive_is_restored_from_its_backup() {
     let mut world = lost();
     start(&mut world, recovery(Method::Server, None), &[]).unwrap();
     for _ in 0..2 {

@@ -1,4 +1,6 @@
-//! Tests a recovery by a registry that is older than the store: unknown databases, reclaims, and deleted tenants.
+//! Tests recovering a lost group after the registry was restored from a backup, so that the backup store has newer
+//! data than the registry. Covers databases that the registry does not know, reclaiming them as tenants, and deleted
+//! tenants.
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::deleted::marker::{self, DELETED, ERASED};
@@ -22,7 +24,8 @@ use crate::fixture::{TestCluster, name};
 /// The tenant that the registry does not know.
 const LATE: u64 = 9;
 
-/// Like `lost`, with a registry that was restored. Only cho-ray (1) has a backup.
+/// A cluster whose group vn-1 is lost, and whose registry was restored from a backup. Only cho-ray (tenant 1) has a
+/// backup.
 fn restored() -> TestCluster {
     let mut world = lost();
     world.state.leaps.push(RevisionBump { from: Revision(1), to: Revision(1) });
@@ -53,7 +56,9 @@ fn recover_empty_group(world: &mut TestCluster, to: &str, method: Method) -> Vec
     advance(world)
 }
 
-/// Starts a recovery, and lets the first tenant's operation report these tenants' databases and leftovers.
+/// Starts a recovery, and makes its first operation report a listing of the WAL archive. `databases` are the tenants
+/// that have a database in the archive. `leftovers` are the tenants that have only a role or a replaced database
+/// there.
 fn list(world: &mut TestCluster, method: Method, databases: &[u64], leftovers: &[u64]) -> OperationId {
     start(world, recovery(method, None), &[]).unwrap();
     let first = advance(world).remove(0);
@@ -81,7 +86,8 @@ fn start_reclaim_as(world: &mut TestCluster, number: u64, slug: &str) -> Result<
     let (group, _) = reclaim::locate(&world.state, &tenant(number), None)?;
     let mut create = world.order(number, slug, "vn", None);
     create.operation = world.next_operation();
-    // The simulated agents list no folders, so the channel must count as pushed or listed.
+    // A reclaim needs a known channel. The simulated agents report no migration folders, so add the channel's folder
+    // here.
     let primary = &mut world.state.groups.get_mut(&name("vn-2")).unwrap().members[0];
     primary.facts.schemas.get_or_insert_default().folders.insert(create.channel.clone(), 6);
     let operation = create.operation.clone();
@@ -94,7 +100,7 @@ fn start_reclaim_as(world: &mut TestCluster, number: u64, slug: &str) -> Result<
 }
 
 #[test]
-fn an_unknown_database_is_named_until_it_is_reclaimed() {
+fn an_unknown_database_raises_an_alert_until_it_is_reclaimed() {
     for (method, place, first_step) in
         [(Method::Server, "vn-2", Goal::AdoptDatabase), (Method::Archive, "vn-1", Goal::CreateRoles)]
     {
@@ -158,7 +164,7 @@ fn an_undone_reclaim_neither_drops_the_database_nor_records_a_deletion() {
 #[test]
 fn an_undone_reclaim_keeps_a_tenant_that_the_registry_knew() {
     let mut world = restored();
-    // Edit a clone, because a clone does not keep the row's cached hash.
+    // Edit a clone of the tenant. Cloning clears the cached hash, which the edit would otherwise make stale.
     let mut unfinished = world.state.tenant(&tenant(2)).unwrap().clone();
     unfinished.status = reeve_domain::tenant::Status::Provisioning;
     world.state.tenants.insert(tenant(2), unfinished.into());
@@ -179,7 +185,7 @@ fn a_tenant_stays_deleted_only_if_a_marker_or_the_archive_shows_its_deletion() {
         (DELETED, &[1], "cho-ray Server Deleted { is_erased: false }"),
         (ERASED, &[1], "cho-ray Server Deleted { is_erased: true }"),
         (NOT_IN_ARCHIVE, &[], "cho-ray Server Deleted { is_erased: false }"),
-        // A move leaves a replaced database behind.
+        // A leftover means that the tenant may have moved, so it does not count as deleted.
         (NOT_IN_ARCHIVE, &[1], "cho-ray Backup Done"),
     ];
     for (code, leftovers, expected) in cases {
@@ -198,7 +204,7 @@ fn a_tenant_stays_deleted_only_if_a_marker_or_the_archive_shows_its_deletion() {
 }
 
 #[test]
-fn an_archive_that_may_end_before_a_tenants_creation_does_not_show_a_deletion() {
+fn a_missing_tenant_does_not_count_as_deleted_if_the_archive_may_predate_it() {
     let mut world = restored();
     let first = list(&mut world, Method::Server, &[1], &[]);
     world.fail_at(&first, Goal::AdoptDatabase, NOT_IN_ARCHIVE);
@@ -222,7 +228,7 @@ fn the_archive_of_a_group_without_known_tenants_is_listed() {
     let mut world = restored();
     lose_empty_group(&mut world);
     assert!(recover_empty_group(&mut world, "vn-2", Method::Backup).is_empty());
-    // The unknown tenants may not allow another region.
+    // The archive is not listed in another region, because the unknown tenants might not allow their data there.
     assert!(recover_empty_group(&mut world, "eu-1", Method::Server).is_empty());
 
     let [cancelled] = recover_empty_group(&mut world, "vn-2", Method::Server).try_into().unwrap();

@@ -426,14 +426,16 @@ proptest! {
         }
         let listed: BTreeMap<_, _> = state.claims.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         prop_assert_eq!(claims, listed);
-        // The verdicts have consecutive revisions, and the last verdict has the revision of the restored State.
+        // The restore's decisions (`verdicts`) have consecutive revisions, which end at the revision of the restored
+        // State.
         let mut last = restored.applied.revision;
         for (_, applied) in &restored.verdicts {
             prop_assert_eq!(applied.revision, last.next());
             last = applied.revision;
         }
         prop_assert_eq!(state.revision, last);
-        // If the agents received every record, only active tenants are served, and no active tenant is lost.
+        // If the agents received every record, the restored cluster serves only tenants that were active in the old
+        // cluster, and loses no active tenant.
         if deaf >= acts.len() {
             for tenant in state.tenants.values().filter(|tenant| resolve::of(&state, tenant).serves()) {
                 let truth = world.state.tenants.get(&tenant.id);

@@ -1,4 +1,5 @@
-//! Tests how a restored State learns where its store is and what the store holds, and the forecast that follows.
+//! Tests how a restored State is updated with the location and contents of its backup store. Also tests the resulting
+//! forecast of which data can be recovered.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,7 @@ fn adopt(world: &TestCluster, inventory: &Inventory, newer: Vec<Backup>) -> (Sta
     (state, forecast)
 }
 
-/// The source of cho-ray, which is tenant 1 on the group vn-1.
+/// Where the forecast expects the data of cho-ray (tenant 1, on group vn-1) to come from.
 fn source(forecast: &Forecast) -> &Expected {
     let mut tenants = forecast.groups.iter().flat_map(|group| &group.tenants);
     &tenants.find(|one| one.id == tenant(1)).unwrap().source
@@ -44,7 +45,7 @@ fn has_note(forecast: &Forecast, text: &str) -> bool {
 }
 
 #[test]
-fn an_archive_is_used_to_its_real_end_whatever_the_backup_lists() {
+fn an_archive_is_used_to_its_real_end_even_if_the_registry_backup_is_out_of_date() {
     let mut world = archiving();
     let end = world.now + 5 * HOUR;
     // The fixture's servers have the system identifier 1.
@@ -56,7 +57,8 @@ fn an_archive_is_used_to_its_real_end_whatever_the_backup_lists() {
     assert!(has_note(&forecast, "vn-1.9.0") && has_note(&forecast, "vn-3.7.0"), "{forecast:?}");
     assert_eq!(forecast.new_group, name("vn-4"));
 
-    // The backup lists the archive before its first base backup, and then with an old end.
+    // In the first pass, the registry's backup lists the archive without any base backup. In the second pass, it
+    // lists the archive with an outdated end time.
     let listed = inventory(MOVED, &[("vn-1.42.0", end)]);
     for ranges in [&[][..], &[(0, 500)]] {
         let archived = report(&world, "vn-1", ranges);
@@ -70,7 +72,7 @@ fn an_archive_is_used_to_its_real_end_whatever_the_backup_lists() {
 }
 
 #[test]
-fn a_gap_in_the_archive_and_a_current_deletion_marker_are_forecast() {
+fn the_forecast_reports_archive_gaps_and_current_deletion_markers() {
     let world = archiving();
     let end = Stamp(world.now + HOUR);
     let mut found = inventory(MOVED, &[("vn-1.1.0", end.0)]);
@@ -105,13 +107,13 @@ fn the_catalog_gains_newer_backups_and_forgets_those_that_the_store_lacks() {
     assert_eq!(state.backups[&tenant(1)].backups, [newer]);
     assert!(has_note(&forecast, "that the store does not have (1)"), "{forecast:?}");
 
-    // The tenant's only backup is in `wal`, and the recovery gets the region's former store.
+    // The tenant's only backup is in the store `wal`, but this recovery reads the region's former store, `vn`.
     let (_, forecast) = adopt(&world, &inventory("file:///mnt/vn", &[]), Vec::new());
     assert_eq!(source(&forecast), &Expected::OtherStore(name("wal")));
 }
 
 #[test]
-fn the_former_copy_becomes_the_original_and_begins_a_new_audit_store() {
+fn recovering_from_a_store_copy_makes_it_the_original_and_resets_the_audit_store() {
     let mut world = archiving();
     world.backup(Command::AddStore(copy("far", "wal", "vn"))).unwrap();
     let used = UsedStore::of(&world.state.backup_stores[&name("wal")]);
@@ -122,7 +124,7 @@ fn the_former_copy_becomes_the_original_and_begins_a_new_audit_store() {
     assert!(state.store_copies.is_empty() && !state.backup_stores.contains_key(&name("far")));
     assert!(state.audit_store.used.is_empty() && has_note(&forecast, "audit records"), "{forecast:?}");
 
-    // A moved original keeps its copy and its audit records.
+    // If the original store has only moved, it keeps its copy and its audit records.
     let moved = Inventory { has_audit_records: true, ..inventory(MOVED, &[("vn-1.1.0", world.now)]) };
     let (state, _) = adopt(&world, &moved, Vec::new());
     assert_eq!(audit_store::choose(&state, "").unwrap().url, MOVED);
@@ -140,7 +142,7 @@ fn a_store_is_identified_by_its_contents_before_its_url() {
 }
 
 #[test]
-fn only_silent_groups_of_the_stores_region_and_one_version_are_recovered() {
+fn a_group_is_skipped_if_it_still_answers_or_has_another_region_or_postgres_version() {
     let world = archiving();
     let mut found = inventory(MOVED, &[("vn-1.1.0", world.now + HOUR), ("vn-2.1.0", world.now + HOUR)]);
     found.archives.get_mut("vn-2.1.0").unwrap().postgres = 17;

@@ -126,7 +126,7 @@ fn an_empty_state_and_a_reused_cluster_id_are_refused() {
 }
 
 #[test]
-fn a_snapshot_with_counters_too_large_to_bump_is_refused_and_unchanged() {
+fn a_restore_is_refused_and_changes_nothing_if_a_counter_is_too_large_to_bump() {
     let sound = busy().state;
     type Spoil = fn(&mut State, u64);
     let odd: [(&str, Spoil); 4] = [

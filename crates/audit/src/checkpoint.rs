@@ -1,4 +1,4 @@
-//! The format of a checkpoint: a line of JSON, and a line with its Ed25519 signature.
+//! The format of an audit log checkpoint: a line of JSON, and a line with its Ed25519 signature.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use reeve_domain::digest::{self, Hash};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const VERSION: u32 = 1;
-/// The shard of the records that belong to no tenant.
+/// The audit log has one shard per tenant. This additional shard holds the records that belong to no tenant.
 pub(crate) const FLEET: &str = "fleet";
 /// The signature covers this prefix followed by the JSON.
 const CONTEXT: &[u8] = b"reeve audit checkpoint\n";
@@ -40,7 +40,7 @@ pub struct Checkpoint {
     pub members: BTreeMap<String, MemberHead>,
 }
 
-/// Which records the registry may have removed from the store.
+/// Describes which audit records have expired. The registry may have removed them from the audit store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expiry {
@@ -58,7 +58,7 @@ pub struct ShardHead {
     pub chain: Hex,
 }
 
-/// The last segment (batch of audit records) from one member, that is, one PostgreSQL server.
+/// The last segment from one member. A segment is a batch of audit records, and a member is a PostgreSQL server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberHead {
@@ -132,8 +132,8 @@ impl Signed {
 impl Expiry {
     /// Returns the number of the checkpoint up to which this shard's records may have been removed.
     ///
-    /// Pass `""` for a PostgreSQL server's records that belong to no tenant. Those records expire with the shard
-    /// `fleet`.
+    /// Pass `""` for records that come from a PostgreSQL server and belong to no tenant. Those records expire with the
+    /// shard `fleet`.
     pub fn of(&self, shard: &str) -> u64 {
         let shard = if shard.is_empty() { FLEET } else { shard };
         self.held.get(shard).copied().unwrap_or(self.through)

@@ -9,8 +9,8 @@ use crate::checkpoint::{Checkpoint, FLEET};
 use crate::objects;
 use crate::write::read_own;
 
-/// Returns whether a shard is currently under a legal hold. It is called before each deletion, because a hold may have
-/// been placed after the checkpoint was signed.
+/// Returns whether a shard (the records of one tenant, or of the fleet) is currently under a legal hold. The function
+/// is called before each deletion, because a hold may have been placed after the checkpoint was signed.
 pub type IsHeld<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// Removes expired records from all `stores`, and returns how many objects it removed. If one store fails, the others
@@ -100,9 +100,9 @@ impl Sweep<'_> {
                     }
                 }
             }
-            // Keep all entries while any tenant is under a legal hold. Verification needs the unbroken chain of
-            // entries to link that tenant's parts to a signed checkpoint. It is enough to check the shard `FLEET`,
-            // because a hold on any tenant also applies to that shard.
+            // Keep all entries while any tenant is under a legal hold. The entries form a hash chain, which
+            // verification follows from that tenant's parts to a signed checkpoint. It is enough to check the shard
+            // `FLEET`, because a hold on any tenant also applies to that shard.
             if !is_needed && self.has_expired(FLEET, member.as_str(), entry) {
                 self.delete(store, &name).await?;
             }

@@ -31,7 +31,7 @@ pub(crate) const PARALLEL: usize = 16;
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
 /// The largest number that fits in the 12 digits of an object's name. A name with more digits would sort out of order.
 const NUMBER_MAX: u64 = 999_999_999_999;
-/// The latest time that fits in a part's name.
+/// The latest time that fits in the object name of a segment's part.
 const TIME_MAX: Stamp = Stamp(9_999_999_999_999);
 
 /// The name of a checkpoint's object.
@@ -55,15 +55,16 @@ pub(crate) fn parse_records(name: &str) -> Option<(u64, &str)> {
     Some((number.parse().ok()?, file.strip_suffix(".jsonl")?.split_once('.')?.0))
 }
 
-/// Extracts the member and the entry number from the name of a segment's entry.
+/// Extracts the member and the entry number from an entry's name. An entry is the object that describes one segment,
+/// which is a batch of audit records from one member (a PostgreSQL server).
 pub(crate) fn parse_entry(name: &str) -> Option<(Name, u64)> {
     let mut parts = name.strip_suffix(".v1")?.rsplit('/');
     let (entry, member) = (parts.next()?.parse().ok()?, Name::parse(parts.next()?).ok()?);
     (entry <= NUMBER_MAX && layout::entry(&member, entry) == name).then_some((member, entry))
 }
 
-/// Parses and checks a stored segment or one of its parts. The authentication tag at the end is skipped, because
-/// checking it needs the registry's key.
+/// Parses and checks a stored segment, or one tenant's part of a segment. The authentication tag at the end is
+/// skipped, because checking it needs the registry's key.
 pub(crate) fn parse_segment(bytes: &[u8]) -> Result<Checked, String> {
     let content = &bytes[..bytes.len().saturating_sub(layout::TAG_BYTES)];
     let segment = AuditSegment::decode(content).map_err(|_| "it is not a segment")?;

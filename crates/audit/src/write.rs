@@ -20,12 +20,12 @@ use crate::objects::{self, PARALLEL};
 
 /// The maximum number of records in one object.
 const RECORDS_MAX: u64 = 1_000;
-/// A new checkpoint marks the records of at most this many old checkpoints as expired. The limit matters when the
+/// Limits how many old checkpoints can have their records expired by one new checkpoint. The limit matters when the
 /// retention period is shortened, because many checkpoints then become too old at once.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
-/// Reads a shard's records. The arguments are the shard, the first sequence number and the maximum count. The function
-/// may block.
+/// Reads records from a shard, which holds the records of one tenant or of the fleet. The arguments are the shard, the
+/// first sequence number and the maximum count. The function may block.
 pub type Archive = Arc<dyn Fn(&str, u64, usize) -> Result<Vec<Record>, String> + Send + Sync>;
 
 /// Writes one checkpoint.

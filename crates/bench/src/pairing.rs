@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn unpaired_empty_or_zero_rounds_are_rejected() {
+    fn comparison_fails_for_unequal_lengths_no_values_or_a_peer_value_of_zero() {
         assert!(Comparison::of(&[1.0, 2.0], &[1.0]).is_err());
         assert!(Comparison::of(&[], &[]).is_err());
         let nothing = Comparison::of(&[1.0], &[0.0]).unwrap_err();

@@ -113,7 +113,8 @@ async fn hba_rules_and_privileges_each_keep_a_tenant_out_of_other_databases(benc
         // REPLICATION, but PostgreSQL checks that only after the password, and this probe sends no password.
         assert!(response == rejected || kind == "database", "{kind}: {response:?}");
     }
-    // The second layer: without CONNECT, a role is refused even if the HBA rules admit it.
+    // Privileges are the second layer of isolation. PostgreSQL refuses a role that lacks CONNECT, even if the HBA
+    // rules admit the role.
     let mut session = a.host.server().control("postgres").await.unwrap();
     let may: bool = sqlx::query_scalar("SELECT has_database_privilege($1, $2, 'CONNECT')")
         .bind(format!("{}_a", a.tenant.id))
@@ -151,7 +152,8 @@ async fn a_hostile_migration_never_becomes_a_superuser() {
         }
         let result = case.forward("migrate").await;
         let refused = result.as_ref().is_err_and(|error| error.is_permanent());
-        // A GRANT without the right to grant only raises a warning, so it may succeed, but it must grant nothing.
+        // If a role lacks the right to grant, its GRANT only raises a warning. That migration may therefore succeed,
+        // but it must grant nothing.
         assert!(refused || attack.starts_with("GRANT"), "{attack}: {result:?}");
         let mut session = case.host.server().control("postgres").await.unwrap();
         let privileged: i64 = sqlx::query_scalar(
@@ -200,7 +202,8 @@ const TRAPS: &str = r"
     CREATE VIEW public.pg_extension AS SELECT traps.reach('view')::name AS extname;
     CREATE FUNCTION public.format(text, name) RETURNS text LANGUAGE sql AS $$ SELECT traps.reach('function') $$;
 ";
-/// Sets off the traps on `traps.bait` and the shadowing view. Only the tenant's own statements use those objects.
+/// Sets off the traps in the table `traps.bait` and in the view that shadows `pg_extension`. Only the tenant's own
+/// statements use those two objects.
 const BITE: &str = "INSERT INTO traps.bait (id) VALUES (1); SELECT extname FROM public.pg_extension;";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,7 +293,7 @@ async fn a_running_instance_is_adopted_and_a_dead_one_is_started() {
     };
     let first = Host::start(settings.clone(), Tasks::default()).await.unwrap();
     let before = pid();
-    // The second agent has to replace HBA rules that reject its connections.
+    // Write HBA rules that reject every connection. The agent that starts next must replace them before it can connect.
     std::fs::write(folder.path().join("pg/pg_hba.conf"), "local all all reject\n").unwrap();
     sqlx::query("SELECT pg_reload_conf()").execute(first.server()).await.unwrap();
     drop(first);

@@ -108,7 +108,7 @@ async fn a_hung_step_times_out_and_leaves_no_session_behind() {
     assert_eq!(hung.outcome(), Reported::Retry, "{hung:?}");
     assert_eq!(hung.code, "TIMEOUT");
     assert_eq!(hung.error, "did not finish within 2 s");
-    // A repeated order is answered from the journal.
+    // If the same attempt is requested again, the executor returns the report that it saved in its journal.
     let again = perform(&executor, &order(&case, (3, "migrate"), 1, limit)).await.unwrap();
     assert_eq!(again, hung);
 
@@ -173,7 +173,7 @@ async fn sleeping(bench: &TestInstance) -> i64 {
         .unwrap()
 }
 
-/// An executor with its journal and fence in this folder.
+/// Creates an executor that keeps its journal and its fence file in `folder`.
 fn executor(bench: &TestInstance, case: &TestTenant, folder: &Path) -> Arc<StepExecutor> {
     let given =
         FixedCredential(Login { slot: Slot::A, password: Zeroizing::new(case.login.password.to_string()) });
@@ -215,7 +215,7 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
         let (executor, order) = (executor.clone(), order(&case, step, attempt, limit));
         async move { perform(&executor, &order).await.unwrap() }
     };
-    // The new epoch cannot be saved, so the step does not run.
+    // The executor must save an order's new epoch before it runs the step. The disk is full, so the step does not run.
     disk.fill();
     let refused = ask((0, "create_roles"), 1).await;
     assert_eq!((refused.outcome(), refused.code.as_str()), (Reported::Retry, "AGENT_DISK"), "{refused:?}");
@@ -233,8 +233,8 @@ async fn an_outcome_that_cannot_be_journaled_is_not_reported_as_done() {
     let report = ask((0, "create_roles"), 2).await;
     assert_eq!(report, done, "the earlier outcome is still recalled");
 
-    // Space is freed within the timeout, so the attempt succeeds. It reports `AlreadyTrue`, because the earlier
-    // attempt created the database.
+    // Space is freed within the timeout, so the second attempt succeeds. It reports `AlreadyTrue`, because the first
+    // attempt created the database and failed only to journal its outcome.
     let waits = tokio::spawn(ask((1, "create_database"), 2));
     disk.clear();
     let found = waits.await.unwrap();

@@ -219,8 +219,8 @@ async fn alter_system_blocks_onboarding_only_for_a_protected_setting() {
         assert!(refused.starts_with(&format!("F12: setting {name}")), "{refused}");
         host.server().execute_outside_transaction(format!("ALTER SYSTEM RESET {name}")).await.unwrap();
     }
-    // The registry protects every setting whose value the isolation check enforces, so operators cannot change those
-    // settings through the registry.
+    // The isolation check requires certain values for these settings. The registry must therefore refuse to change
+    // any of them.
     for (name, _) in host.config_files().wanted_settings() {
         assert!(reeve_domain::group::config::protected::protection(name, "x").is_some(), "{name}");
     }

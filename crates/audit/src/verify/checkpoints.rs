@@ -1,5 +1,5 @@
 //! Verifies the chain of checkpoints, and collects the heads that they sign. A head identifies the last record of a
-//! shard, or the last segment of a member.
+//! shard (the records of one tenant, or of the fleet), or the last segment (batch of records) from a PostgreSQL server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,15 @@ use crate::objects::{self, PARALLEL};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// The signed heads of every shard and member. Each head is paired with the number of the checkpoint that introduced
-/// it.
+/// The signed heads of every shard and every member (PostgreSQL server). Each head is paired with the number of the
+/// checkpoint that introduced it.
 #[derive(Default)]
 pub(super) struct History {
     pub shards: BTreeMap<String, Vec<(u64, Head)>>,
     pub members: BTreeMap<String, Vec<(u64, MemberHead)>>,
     pub expiry: Expiry,
-    /// The checkpoints whose cluster id differs from that of the previous checkpoint, because the registry was
-    /// restored.
+    /// The number of the first checkpoint after each restore of the registry. A restore is detected by a change of the
+    /// cluster id.
     pub restores: BTreeSet<u64>,
     /// Each checkpoint's time. A time that is earlier than the previous checkpoint's time is raised to match it, so
     /// that a backdated checkpoint cannot make records look old enough to expire.

@@ -110,7 +110,8 @@ impl<'a> Chain<'a> {
         };
         for (number, head) in heads {
             chain.heads.entry(head.entry).or_default().push((*number, head));
-            // A restored registry may sign an earlier head again.
+            // After a restore from a backup, the registry may sign an old head again. Such a head covers no new
+            // entries.
             if head.entry > chain.last {
                 chain.covered.insert(head.entry, *number);
                 chain.last = head.entry;
@@ -199,7 +200,7 @@ impl<'a> Chain<'a> {
             for (name, copy, bytes) in copies {
                 let part = objects::parse_segment(&bytes);
                 let is_intact = part.is_ok_and(|part| part.hash == hash && part.records.contains_key(tenant));
-                // Check the name too, because a search finds a part by its name.
+                // Check the object's name too, because `reeve audit search` finds parts by their names.
                 if !is_intact || !objects::is_name_of(name, summary) {
                     report.add(Kind::Altered, number, format!("{} was altered or renamed", copy.name));
                 }

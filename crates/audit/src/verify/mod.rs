@@ -21,8 +21,8 @@ pub struct Trust {
     pub keys: Vec<Hex>,
     /// The auditor's own copy of an earlier checkpoint.
     pub checkpoint: Option<Signed>,
-    /// The numbers of the checkpoints that have a fork or a gap with a known cause. The auditor accepts those forks
-    /// and gaps.
+    /// Checkpoint numbers. If one of these checkpoints has a [`Kind::Fork`] or a [`Kind::Gap`], the auditor knows the
+    /// cause and accepts the problem.
     pub accepted: BTreeSet<u64>,
     /// Records younger than this must not have expired.
     pub retention_days: u32,
@@ -36,10 +36,10 @@ pub struct Trust {
 pub struct Report {
     pub checkpoints: u64,
     pub newest: Option<Signed>,
-    /// The number of the registry's records that were verified.
+    /// How many of the registry's records were verified.
     pub records: u64,
     pub segments: u64,
-    /// The number of PostgreSQL's records that were verified.
+    /// How many records from PostgreSQL servers were verified.
     pub database_records: u64,
     pub problems: Vec<Problem>,
     /// The forks and gaps at the checkpoints in [`Trust::accepted`]. They are left out of `problems`.
@@ -70,9 +70,10 @@ pub enum Kind {
     Altered,
     Missing,
     ExpiredEarly,
-    /// A shard's records do not continue from the shard's head in the previous checkpoint.
+    /// The new records of a tenant, or of the fleet, do not continue from the last record that the previous checkpoint
+    /// signed.
     Fork,
-    /// A member's chain skips segments.
+    /// Segments (batches of records) are missing from the hash chain of a PostgreSQL server.
     Gap,
 }
 

@@ -1,4 +1,7 @@
-//! Verifies that the registry's records form an unbroken chain from each signed head of a shard to the next.
+//! Verifies the hash chains of the registry's records.
+//!
+//! A shard is the chain of one tenant, or of the fleet. Each checkpoint signs the shard's head, which identifies its
+//! last record at that time. The records must lead from each signed head to the next without a break.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -32,15 +32,15 @@ async fn records_expire_after_six_years_unless_they_are_held() {
 
     registry.held.insert(TenantId::parse(A).unwrap());
     registry.now = registry.now.plus_millis(1);
-    // Tenant A is held, so only tenant B's first day expires. That is one object of registry records and two segment
-    // parts.
+    // Tenant A is under a legal hold, so only tenant B's records of the first day expire. They are in three objects:
+    // one with records from the registry, and two with records from PostgreSQL.
     assert_eq!(expire(&mut registry, &[]).await, 3);
     assert_eq!((registry.files(&[A]).len(), registry.files(&[B]).len()), (6, 3));
     let report = registry.verify(&trust).await;
     assert_eq!((kinds(&report), report.records, report.database_records), (Vec::new(), 10, 10));
     assert!(report.notes[0].contains("up to checkpoint 1"));
 
-    // Held records and younger records must still be present.
+    // Verification still requires the records that are under the hold or have not expired yet.
     for file in [["registry/", A], ["postgres/", A], ["registry/", B], ["postgres/", B], ["members/", ""]] {
         let file = registry.files(&file).remove(0);
         let content = fs::read(&file).unwrap();
@@ -76,7 +76,7 @@ async fn records_that_expire_earlier_than_the_auditor_allows_are_reported() {
 }
 
 #[tokio::test]
-async fn checkpoints_in_the_fleet_store_verify_and_expire_segments_in_a_regional_store() {
+async fn segments_in_a_regional_store_are_verified_and_expired_using_the_fleet_stores_checkpoints() {
     let mut registry = Registry::new();
     let own = registry.day("ann").await;
     let (fleet, folder) = (registry.store.folder().unwrap().to_owned(), tempfile::tempdir().unwrap());

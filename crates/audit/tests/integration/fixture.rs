@@ -1,5 +1,5 @@
-//! A fake registry for tests of the audit log. It has only records, one member's segments, a signing key, a clock and
-//! a store.
+//! A fake registry for tests of the audit log. It has only its own records, a signing key, a clock, a store, and the
+//! segments (batches of records) from one PostgreSQL server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -71,7 +71,8 @@ impl Registry {
         }
     }
 
-    /// Writes two records in each shard, two segments and their checkpoint, then advances the clock by a day.
+    /// Simulates one day. Adds two records for the fleet and for each tenant, stores two segments, writes a
+    /// checkpoint, and advances the clock.
     pub async fn day(&mut self, actor: &str) -> Signed {
         for _ in 0..2 {
             for shard in ["fleet", A, B] {
@@ -110,7 +111,7 @@ impl Registry {
         self.records.entry(shard.into()).or_default().push(record);
     }
 
-    /// Stores a segment in the same way as the registry. It has one record for the server and one for each tenant.
+    /// Stores a segment as the real registry does. The segment has one record for the server and one for each tenant.
     pub async fn segment(&mut self) {
         let record = |tenant: &str| v1::DatabaseAuditRecord {
             time: Some(time::timestamp(self.now)),
@@ -150,7 +151,7 @@ impl Registry {
         Signer::from_seed(&[self.seed; 32]).unwrap()
     }
 
-    /// Writes a checkpoint without recording it in State.
+    /// Writes a checkpoint without recording it in `self.state`.
     pub async fn write(&self) -> Result<Signed, StoreError> {
         let (records, signer) = (self.records.clone(), self.signer());
         let archive: Archive = Arc::new(move |shard: &str, from: u64, count: usize| {

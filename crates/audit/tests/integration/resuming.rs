@@ -79,7 +79,8 @@ async fn a_restore_is_reported_as_a_fork_and_checkpoints_continue() {
 
         restored.state.cluster.id = "second".into();
         restored.seed += u8::from(!has_key);
-        // A real restored registry reads the member's head from the store. Here it is copied.
+        // After a restore, a real registry looks in the store for the last batch of records from each PostgreSQL
+        // server. This test copies that position from `lost` instead.
         (restored.state.audit_store, restored.member_head) =
             (lost.state.audit_store.clone(), lost.member_head.clone());
         restored.now = lost.now;

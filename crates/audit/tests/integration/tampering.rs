@@ -9,7 +9,7 @@ use reeve_audit::verify::{self, Kind, Trust};
 
 use crate::fixture::{A, Registry, kinds};
 
-/// A registry after three days of records, and its checkpoints.
+/// Returns a registry that has written records for three days, and the checkpoint of each day.
 async fn three_days(actor: &str, seed: u8) -> (Registry, Vec<Signed>) {
     let (mut registry, mut checkpoints) = (Registry::new(), Vec::new());
     registry.seed = seed;
@@ -174,7 +174,7 @@ async fn a_shard_that_is_rewritten_or_dropped_in_a_later_checkpoint_is_a_fork() 
 }
 
 #[tokio::test]
-async fn a_part_renamed_to_another_tenant_is_reported_as_altered() {
+async fn an_object_whose_name_is_changed_to_another_tenant_is_reported_as_altered() {
     let (registry, _) = three_days("ann", 1).await;
     let part = registry.files(&["postgres/", A]).remove(0);
     fs::rename(&part, part.to_string_lossy().replace(A, crate::fixture::B)).unwrap();

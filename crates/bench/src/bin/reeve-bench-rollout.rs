@@ -1,6 +1,6 @@
 //! Measures three things:
 //!
-//! - a rollout, compared with running `psql` in a loop over the same databases
+//! - the rollout of a migration to all tenants, compared with running `psql` in a loop over the same databases
 //! - a rollout in which every tenant is already up to date
 //! - the creation of a tenant with a long migration history, compared with `createdb` and `psql`
 
@@ -154,8 +154,8 @@ async fn measure_beside_psql(dir: &Path, count: usize) -> Result<()> {
     fleet.shutdown().await
 }
 
-/// Times a rollout in which every tenant is up to date. Also checks that the rollout starts no operation. That check
-/// shows that the rollout makes no database connection, because agents connect for a rollout only during an operation.
+/// Times a rollout in which every tenant is up to date, and checks that the rollout starts no operation. A rollout
+/// reaches a database only through an operation, so this check also shows that it makes no database connection.
 async fn measure_idle(dir: &Path, count: usize) -> Result<()> {
     let no_regions: [&str; 0] = [];
     let fleet = Fleet::builder().regions(no_regions).direct().start().await?;

@@ -13,7 +13,7 @@ const FONT: &str = "sans-serif";
 pub(super) const BAR_WIDTH: f64 = 0.32;
 
 pub(super) struct Chart {
-    /// The settings of the run.
+    /// A line below the title that shows the settings of the benchmark run.
     pub subtitle: String,
     /// A line below the subtitle that explains the chart's bars, dots and lines.
     pub note: &'static str,

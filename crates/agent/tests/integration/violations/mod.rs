@@ -2,7 +2,8 @@
 
 use reeve_domain::tenant::isolation::Rule;
 
-/// One violation. Running the SQL `does` in `database` causes it, and running `undone` reverts it.
+/// One violation. The field `does` holds the SQL that causes the violation, and `undone` holds the SQL that reverts
+/// it. Both run in `database`.
 ///
 /// The expected finding has this `rule` and contains `subject`. `breaks` is the tenant that the finding belongs to:
 /// 'a', 'b', or '-' for the whole instance.

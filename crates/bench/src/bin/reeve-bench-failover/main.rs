@@ -87,10 +87,10 @@ const GROWN_AIM: f64 = 1.5;
 /// The target for `--registry-delay-ms`: the delay may lengthen the median gap by at most this factor.
 const DISTANT_AIM: f64 = 2.0;
 
-/// One fault, its name, and Reeve's gaps.
+/// One fault, its name, and Reeve's write gap in each trial, in seconds.
 type Measured = (Fault, &'static str, Vec<f64>);
 
-/// A group of PostgreSQL servers under one of the two systems. Members are identified by their index.
+/// A group of PostgreSQL servers that either Reeve or Patroni manages. Members are identified by their index.
 trait Cluster {
     /// The connection options for each member.
     fn logins(&self) -> Vec<PgConnectOptions>;
@@ -253,7 +253,7 @@ async fn trial(cluster: &impl Cluster, fault: Fault) -> Result<f64> {
     Ok(gap.as_secs_f64())
 }
 
-/// Returns the median, and a table cell for these gaps.
+/// Returns the median of `gaps`, and a table cell that shows the median, the minimum and the maximum.
 fn summarize(gaps: &[f64]) -> Result<(f64, String)> {
     let [Some(least), Some(median), Some(most)] = [0.0, 0.5, 1.0].map(|part| gap::quantile(gaps, part))
     else {

@@ -237,7 +237,8 @@ impl Cluster for Patroni {
             Ok(processes(&member.dir).is_empty().then_some(()))
         })
         .await?;
-        // Remove the lock files. After a real reboot, the process ids in them would not exist.
+        // Remove the lock files, so that PostgreSQL can start. After a real reboot, PostgreSQL would ignore these
+        // files, because the processes that they name would not exist.
         fs::remove_file(member.dir.join("data/postmaster.pid"))?;
         fs::remove_file(member.dir.join(format!(".s.PGSQL.{}.lock", member.port)))?;
         self.start_member(member)

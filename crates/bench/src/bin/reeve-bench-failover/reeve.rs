@@ -1,4 +1,5 @@
-//! Runs one Reeve group with its default settings, except for the lease.
+//! Runs one Reeve group (a primary and its standbys). Only the length of the primary's lease may differ from the
+//! default settings.
 
 use std::ops::Range;
 use std::path::PathBuf;

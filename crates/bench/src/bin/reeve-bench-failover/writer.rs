@@ -1,5 +1,5 @@
-//! The client that writes to both Reeve's and Patroni's servers. It keeps trying every member, so that the measured gap
-//! includes no time for discovering the new primary.
+//! The client that writes rows during a failover of either Reeve or Patroni. It keeps trying to write to every server
+//! in the group. The measured gap between writes therefore includes no time for discovering the new primary.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

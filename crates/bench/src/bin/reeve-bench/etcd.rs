@@ -86,8 +86,8 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Creates `count` clients with one connection each. They are assigned to the nodes in round-robin order, and the
-    /// leader comes last in each round.
+    /// Creates `count` clients with one connection each. The clients are assigned to the nodes in round-robin order,
+    /// first to the followers and then to the leader.
     pub async fn clients(&self, count: usize) -> Result<Vec<Client>> {
         let leader = self.leader().await?;
         let mut addresses: Vec<_> = self.members.iter().map(|member| &member.address).collect();
@@ -199,7 +199,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // A failure cannot be handled during a drop.
+        // Ignore the error, because `drop` cannot return it.
         let _ = self.kill();
     }
 }

@@ -20,7 +20,7 @@ use crate::scale::{self, GROUP_MAX, OnboardingTimes};
 use crate::tenant_copies::domain;
 
 const RESOLVES_PER_SECOND: u32 = 2_000;
-/// The same polling interval as `reeve key rotate`.
+/// How often to check whether the rotation has finished. `reeve key rotate` uses the same interval.
 const POLL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -1,4 +1,5 @@
-//! Kills the leader repeatedly. For each kill, it measures the longest gap between acknowledged calls.
+//! Repeatedly kills the leader of Reeve's registry and the leader of etcd, and measures the longest gap between
+//! acknowledged calls after each kill.
 //!
 //! The benchmark sends a new call to each node every 10 ms, without waiting for earlier calls. It therefore detects
 //! the first moment at which a node serves again. If it waited for each call, it would measure the client's timeout.
@@ -32,12 +33,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls must succeed before a kill, and again after it.
 const CALM: Duration = Duration::from_secs(1);
 const BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// After this many kills, the writes switch to a new principal. Each write has a request id, and the registry keeps
-/// only a limited number of request ids per principal.
+/// After this many kills, the benchmark writes as a new principal (client identity). The registry saves the request id
+/// of every write, and limits the number of saved ids per principal.
 const KILLS_PER_WRITER: usize = 10;
 
-/// For each kill, the longest gap between acknowledged calls, in seconds. `ours` and `peer` hold the gaps in Reeve's
-/// and etcd's writes.
+/// For each kill, the longest gap between acknowledged calls, in seconds. `ours` holds the gaps in Reeve's writes, and
+/// `peer` holds the gaps in etcd's writes.
 #[derive(Default)]
 struct Gaps {
     ours: Vec<f64>,

@@ -72,7 +72,7 @@ pub struct Args {
     /// Runs every workload on an instrumented registry.
     #[arg(long, conflicts_with_all = ["part", "plot", "out"])]
     train: bool,
-    /// Measure only the latency of resolves during a rotation of the root key.
+    /// Measure only the latency of `Resolve` calls during a rotation of the root key.
     ///
     /// In this mode, --tenants defaults to 10,000 and --rounds to 2.
     #[arg(long, conflicts_with_all = ["part", "plot", "out", "train"])]
@@ -105,7 +105,7 @@ pub struct Args {
 /// The parts of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// Resolves and writes, closed-loop and at a fixed rate
+    /// Tenant lookups (`Resolve`) and writes, at full speed and at a fixed rate
     Rounds,
     /// Delivery of changes to watchers
     Watch,
@@ -193,7 +193,7 @@ async fn run(args: &Args) -> Result<()> {
         let to = out.parent().unwrap_or(Path::new("."));
         let profiled = profile::run(&plan, &program, to, &args.call_graph).await;
         match (args.part, profiled) {
-            // The other results are complete without the profile.
+            // A full run does not fail if profiling fails, because its other results are still valid.
             (None, Err(why)) => say(&format!("PROFILING SKIPPED: {why:#}")),
             (_, profiled) => return profiled,
         }
@@ -235,7 +235,7 @@ fn in_order(mut rows: Vec<(&'static str, Row)>) -> Vec<(&'static str, Row)> {
     rows
 }
 
-/// Prints a summary, and saves it with its rounds and plots.
+/// Prints a summary, and saves it together with the values of each round and the plots.
 fn keep(summary: &Summary, out: &Path) -> Result<()> {
     let at = || format!("writing {}", out.display());
     let dir = out.parent().unwrap_or(Path::new("."));

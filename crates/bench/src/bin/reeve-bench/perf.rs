@@ -15,7 +15,7 @@ pub const FREQUENCY: u32 = 499;
 /// The fields that `perf script` prints. `comm` is the thread's name.
 const FIELDS: &str = "comm,pid,tid,time,event,ip,sym,dso";
 
-/// Recordings are large, so keep them in memory, where they do not compete with the nodes for the disk.
+/// The in-memory folder for perf's recordings. They are large, and writing them to disk would slow down the nodes.
 const MEMORY: &str = "/dev/shm";
 
 pub struct Perf {

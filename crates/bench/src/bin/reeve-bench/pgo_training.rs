@@ -22,9 +22,9 @@ pub async fn run(plan: &Plan, program: &Path) -> Result<()> {
     let registry = Registry::start(program.to_owned(), plan.tenants).await?;
     say(&format!("trained: {} onboardings", plan.tenants));
     let channels = registry.target().await?.channels(CONNECTIONS)?;
-    // Also run the empty call, an RPC that does no work, because the benchmark uses it as the baseline for resolves.
-    // If code never runs during training, the compiler optimizes it for size instead of speed. A slow baseline would
-    // make resolves look better than they are.
+    // Also train the empty call, an RPC that does no work. The benchmark compares `Resolve` calls with that call.
+    // Without training, the compiler would optimize the empty call for size instead of speed, and `Resolve` would
+    // look better than it is.
     report_phase("empty calls", &empty::measure(&channels, &plan.reading()).await)?;
     for level in [Level::Bounded, Level::Linearizable] {
         let resolved = resolve::measure(&channels, registry.claims.clone(), level, &plan.reading()).await;

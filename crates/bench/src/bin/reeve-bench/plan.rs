@@ -10,7 +10,8 @@ use reeve_load::watch;
 use crate::Args;
 
 pub const NODES: usize = 3;
-/// Two connections to each node, so that in both clusters one call in three goes to the leader.
+/// Each of the three nodes gets two connections. The leader therefore receives a third of the calls, in both Reeve and
+/// etcd.
 pub const CONNECTIONS: usize = 6;
 /// Calls in flight while reading.
 pub const READING: usize = 256;
@@ -24,8 +25,9 @@ const WATCHERS_PER_CONNECTION: usize = 84;
 const OPEN_LOOP_PART: f64 = 0.7;
 /// The maximum number of concurrent calls in an open-loop run.
 pub const OPEN_LOOP_IN_FLIGHT: usize = 1_024;
-/// The maximum number of writes in all rounds together. Each write uses a request id. The registry keeps each id for a
-/// day, and holds at most a million ids. The rest of that million is for measuring watchers and leader kills.
+/// The maximum number of writes in all rounds together. The registry saves the request id of each write for a day, and
+/// holds at most a million ids. This limit leaves 100,000 ids for the writes of the watcher and leader-kill
+/// benchmarks.
 const CHANGES_MAX: u64 = 900_000;
 
 /// The maximum number of writes while profiling. They all come from one principal and each uses a request id. The
@@ -35,8 +37,9 @@ const PROFILED_CHANGES_MAX: u64 = 90_000;
 /// The maximum number of tenants to create through the API. Creating more would take hours, and would exceed the
 /// registry's limit on request ids.
 const ONBOARDED_MAX: usize = 200_000;
-/// To measure snapshots, a write load runs for 30 s (12 s with `--quick`) per `SNAPSHOT_TENANTS` tenants. Every node
-/// must complete several snapshots during the load, and a snapshot of more tenants takes longer.
+/// The write load that measures snapshots runs for 30 s (12 s with `--quick`) for every `SNAPSHOT_TENANTS` tenants. It
+/// must run longer with more tenants, because each snapshot then takes longer and every node must complete several
+/// snapshots.
 const SNAPSHOT_TENANTS: usize = 300_000;
 
 #[derive(Clone, Debug)]
@@ -88,7 +91,8 @@ impl Plan {
         (slice, self.seconds)
     }
 
-    /// An open-loop load at a fraction of the closed-loop throughput `reached`.
+    /// Returns a load that starts calls at a fixed rate. The rate is a fraction of `reached`, the throughput that was
+    /// measured at full speed.
     pub fn open_loop(&self, reached: f64, calls_max: Option<u64>) -> Load {
         Load {
             rate: NonZeroU32::new(((reached * OPEN_LOOP_PART) as u32).max(1)),

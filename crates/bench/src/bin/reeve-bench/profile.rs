@@ -1,4 +1,4 @@
-//! Records a CPU profile of the nodes under each load in turn.
+//! Records a separate CPU profile of the registry's nodes for each kind of load.
 
 use std::path::Path;
 
@@ -94,8 +94,8 @@ async fn once(
     tokio::task::spawn_blocking(move || Stacks::of_perf(&script)).await?
 }
 
-/// Runs one load. Each attempt writes as a new principal, because the registry limits the number of request ids per
-/// principal.
+/// Runs one load. Each attempt writes as a new principal (client identity). The registry saves the request id of every
+/// write, and limits the number of saved ids per principal.
 async fn loaded(plan: &Plan, registry: &Registry, what: Workload, attempt: usize) -> Result<Tally> {
     Ok(match what {
         Workload::Write => {

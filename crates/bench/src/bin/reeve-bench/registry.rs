@@ -1,4 +1,4 @@
-//! Runs a three-node registry whose tenants have fake agents and no databases.
+//! Runs a three-node registry with fake agents. Its tenants have no real databases.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -59,13 +59,14 @@ impl Registry {
         Ok(endpoints)
     }
 
-    /// A load target with the admin's identity.
+    /// Returns the addresses and credentials for sending a load as the admin.
     pub async fn target(&self) -> Result<Target> {
         Ok(Target::new(self.endpoints().await?, self.fleet.admin().clone())?)
     }
 
-    /// A load target with the identity of a newly enrolled operator. Write loads use separate identities, because the
-    /// registry limits the number of request ids per principal.
+    /// Like `target`, but enrolls a new operator and uses its credentials. Each write load needs its own operator,
+    /// because the registry saves the request id of every write and limits the number of saved ids per client
+    /// identity.
     pub async fn target_as(&self, name: &str) -> Result<Target> {
         let credentials: Credentials = self.fleet.enroll(Role::Operator, name, &[]).await?;
         Ok(Target::new(self.endpoints().await?, credentials)?)
@@ -90,7 +91,8 @@ impl Registry {
         restart_each(&self.fleet).await
     }
 
-    /// An encoded resolve response, as sent to a client that already has the CA.
+    /// Returns an encoded `Resolve` response. The server's CA certificate is left out, as it is for a client that
+    /// already has that certificate.
     pub async fn resolved(&self) -> Result<Vec<u8>> {
         let request = ResolveRequest { claim: self.claims.first().cloned(), ..Default::default() };
         let mut answer = self.fleet.api().resolver().resolve(request).await?.into_inner();
@@ -144,7 +146,7 @@ pub async fn restart_each(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// Like `Fleet::wait_whole`, with a longer timeout.
+/// Waits until every node is a voter. This has a longer timeout than `Fleet::wait_whole`.
 pub async fn wait_whole(fleet: &Fleet) -> Result<()> {
     until("every node to become a voter", WHOLE_TIMEOUT, async || fleet.wait_whole().await.map(Some)).await
 }

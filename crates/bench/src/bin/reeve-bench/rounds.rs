@@ -1,4 +1,4 @@
-//! Measures resolves and writes in rounds that alternate between Reeve and etcd.
+//! Measures reads (`Resolve` calls) and writes in rounds that alternate between Reeve and etcd.
 
 use std::time::Instant;
 
@@ -124,8 +124,9 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     rows(&book, plan, registry, etcd).await
 }
 
-/// Measures Reeve's resolves against two baselines: reads from etcd, and empty calls to Reeve. The resolves run after
-/// the etcd reads and before the empty calls, so that they are close in time to both baselines.
+/// Compares Reeve's `Resolve` calls with two baselines: reads from etcd, and empty calls (RPCs to Reeve that do no
+/// work). The resolves run after the etcd reads and before the empty calls, so that they are close in time to both
+/// baselines.
 ///
 /// Resolves and empty calls are almost equally fast, and a shared machine's speed varies enough within five seconds to
 /// hide the difference. They are therefore measured in short, alternating time slices.
@@ -154,9 +155,9 @@ async fn read(book: &mut RoundSamples, plan: &Plan, registry: &Registry, etcd: &
     Ok(())
 }
 
-/// Measures open-loop reads at 70% of each system's throughput. The throughput is measured again just before these
-/// reads. A shared machine can slow down by a third within a minute, so a rate based on an older measurement could
-/// overload the system under test.
+/// Measures reads at a fixed rate, which is 70% of each system's throughput. The throughput is measured again just
+/// before these reads. A shared machine can slow down by a third within a minute, so a rate based on an older
+/// measurement could overload the system under test.
 async fn read_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,
@@ -177,9 +178,9 @@ async fn read_by_the_clock(
     book.enter(OPEN_RESOLVE, &registry.pids(), resolves).await
 }
 
-/// Measures open-loop writes at 70% of the throughput from earlier in this round. The throughput is not measured
-/// again. The registry saves the request id of every write, and the additional writes would exceed its limit on saved
-/// ids.
+/// Measures writes at a fixed rate, which is 70% of the throughput from earlier in this round. Measuring the
+/// throughput again would take too many writes, because the registry saves the request id of every write and limits
+/// the number of saved ids.
 async fn write_by_the_clock(
     book: &mut RoundSamples,
     plan: &Plan,

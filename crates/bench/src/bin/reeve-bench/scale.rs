@@ -37,8 +37,8 @@ pub const GROUP_MAX: usize = 2_000;
 /// The number of concurrent onboardings.
 const ONBOARDING: usize = 256;
 const PAGE: u32 = 1_000;
-/// This many tenants are always created through the API. The rate of resolves over these first tenants is the baseline
-/// for the rate over all tenants.
+/// This many tenants are always created through the API. The benchmark compares the throughput of `Resolve` calls for
+/// only these tenants with the throughput for all tenants.
 const SMALL_SET: usize = 1_000;
 /// The fixed write rate at which latency is compared with and without snapshots. It is far below the nodes' capacity.
 const WRITES_PER_SECOND: u32 = 300;
@@ -51,15 +51,16 @@ const NEVER: u64 = 1 << 40;
 const USUAL: u64 = 20_000;
 /// The number of writes that `change` makes to lengthen the log.
 ///
-/// It is more than twice the number of entries that a node retains when it purges its log. The leader therefore purges
-/// entries that a stopped follower still needs. The number is also less than `USUAL`, so the writes trigger no
-/// snapshot at the default setting.
+/// `catch_up` needs the leader to purge entries that a stopped follower lacks. This number is therefore more than
+/// twice the number of entries that a node retains after a purge. `cold_start` needs the writes to trigger no
+/// snapshot, so the number is also less than `USUAL`.
 const CHANGES: u64 = 15_000;
-/// The highest scrub rate that a node accepts.
+/// The highest scrub rate that a node accepts. A scrub reads the node's files in the background to detect corruption.
 const SCRUB_MB_PER_S: u64 = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The rows that depend on real onboardings. They are left out if tenants were copied.
+/// The result rows that are valid only if all tenants were created through the API. They are left out if tenants were
+/// copied.
 const OF_ONBOARDED: [&str; 6] = [
     "operations_per_s",
     "operations_queued_p50_ms",
@@ -418,8 +419,9 @@ async fn restart_all(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     registry::restart_each(fleet).await
 }
 
-/// Like `restart_all`, but also waits until each node has opened its archive and scrubbed its files. At the default
-/// rate the scrub would run for minutes and disturb the measurement, so the nodes restart with the highest scrub rate.
+/// Like `restart_all`, but also waits for the background work that follows a start: each node opens its archive and
+/// scrubs its files. At the default rate the scrub would run for minutes and disturb the measurement, so the nodes
+/// restart with the highest scrub rate.
 async fn restart_and_settle(fleet: &Fleet, snapshot_entries: u64) -> Result<()> {
     set(fleet, "scrub", "mb_per_s", Some(SCRUB_MB_PER_S))?;
     restart_all(fleet, snapshot_entries).await?;

@@ -4,7 +4,7 @@
 //! stop the only node ─► read its State ─► add copies ─► write it back ─► start ─► two more nodes join by snapshot
 //! ```
 //! A copy has everything that a node holds in memory for a tenant: its own id, slug, domain, encrypted secrets,
-//! placement and audit chain head. It has no history, so the archive stays small.
+//! placement and the head of its audit chain. A copy has no history, so the node's on-disk archive stays small.
 
 use std::fs;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use reeve_local::Fleet;
 use reeve_registry::authority::credential;
 use reeve_registry::keys::{KeyProvider, RootKey, open_or_make};
 
-/// The number of requests to make as one principal. It is somewhat below the maximum number of request ids that the
-/// registry saves for one principal.
+/// The number of requests to make as one principal (client identity). The registry saves the id of each request, and
+/// limits the number of saved ids per principal. This number is somewhat below that limit.
 pub const PER_PRINCIPAL: usize = 90_000;
-/// The maximum number of copies for which a request id is saved. The registry keeps a request id for one day, so these
-/// copies look like tenants that were created today.
+/// At most this many copies also get a saved request id. They simulate tenants that were created today, because the
+/// registry keeps the id of a create request for one day.
 const REMEMBERED_MAX: usize = 100_000;
 /// A dummy password that is as long as a real one.
 const PASSWORD: [u8; 43] = [b'p'; 43];

@@ -33,8 +33,8 @@ pub async fn run(plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<Vec<(&
     Ok(rows)
 }
 
-/// Returns two rows. The first measures the delay from the write's acknowledgement, and the second from the start of
-/// the write call.
+/// Measures how long a write takes to reach this many watchers, and returns two result rows. The first row counts the
+/// time from the write's acknowledgement. The second row counts it from the start of the write call.
 async fn so_many(watchers: usize, plan: &Plan, registry: &Registry, etcd: &Etcd) -> Result<[Row; 2]> {
     let mut book = WatchSamples::default();
     for round in 1..=plan.rounds {

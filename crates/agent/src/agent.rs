@@ -232,8 +232,8 @@ async fn serve(config: Config, tasks: &Tasks) -> anyhow::Result<()> {
         streams,
         integrity,
     );
-    // The agent exits when a task from `spawn` ends, but not when a job from `spawn_job` ends. Run the HTTP server as
-    // a job, so that the agent keeps running even if the port is taken.
+    // The HTTP server fails if its port is taken, and the agent must keep running in that case. Use `spawn_job`,
+    // because the agent exits when a task that was started with `spawn` ends.
     tasks.spawn_job(async move {
         if let Err(error) = http.await {
             warn!(%error, "cannot serve probes and metrics on http.listen");

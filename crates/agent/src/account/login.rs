@@ -12,7 +12,8 @@ use super::address;
 const UNSUITABLE: &str = "UNSUITABLE_SERVER";
 const MAJOR_MIN: u32 = 15;
 /// A startup option with a recognizable value, used to detect a connection pooler. The agent depends on startup
-/// options, but a pooler refuses or drops them. If a session lacks this value, a pooler has dropped it.
+/// options, but a pooler refuses or drops them. If the session's `lock_timeout` has another value, a pooler has
+/// dropped the option.
 const MARKER: (&str, &str) = ("lock_timeout", "7141ms");
 
 /// For each privilege that the account lacks, this query returns a statement that grants the privilege. `$1` is
@@ -169,7 +170,7 @@ pub(super) async fn text(session: &mut PgConnection, query: &'static str) -> Res
 }
 
 pub(super) async fn close(session: PgConnection) {
-    // A failure is harmless. The only reason to close cleanly is that the server would otherwise log a lost connection.
+    // Close cleanly so that the server does not log a lost connection. A failure to close is harmless.
     let _ = session.close().await;
 }
 

@@ -55,7 +55,7 @@ pub async fn connect(config: &Config) -> Result<Server, Error> {
     Server::measure(connector).await
 }
 
-/// The names of the account's capabilities, and `pg_dump` if that program is installed.
+/// Returns the names of the account's capabilities. The list includes `pg_dump` if that program is installed.
 pub fn capabilities(server: &Server) -> Vec<String> {
     let mut names = server.capabilities().names();
     if client_programs::are_in(&server.connector().programs.bin_dir) {

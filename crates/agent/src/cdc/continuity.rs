@@ -1,5 +1,5 @@
-//! Decides when streams may send changes, how much of the WAL would survive a failover, and whether a stream can
-//! resume.
+//! Decides when change streams may send changes, how much of the WAL would survive a failover, and whether a stream
+//! can resume.
 //!
 //! One invariant lets streams survive a change of primary: **if a stream's slot exists, the slot has missed no
 //! change.** `replication/streams.rs` in `reeve-host` ensures this. Before a switchover, that code closes the server
@@ -87,7 +87,8 @@ impl Continuity {
         }
     }
 
-    /// Returns once no failover can undo the WAL up to `lsn`, and this member is certain to still be the primary.
+    /// Waits until two conditions hold: a failover cannot undo the WAL up to `lsn`, and this member is certainly still
+    /// the primary.
     pub async fn wait_until_safe(&self, lsn: u64) {
         let lsn = self.hosting.own().map_or(0, |_| lsn);
         let mut safe_lsn = self.hosting.streams().safe_lsn.subscribe();
@@ -115,8 +116,8 @@ impl Continuity {
     }
 }
 
-/// Returns the reason why a stream cannot continue from `position`, or `None` if it can continue with this slot. The
-/// stream's snapshot must be complete.
+/// Returns the reason why a stream cannot continue from `position`, or `None` if it can continue with this slot. Call
+/// this only after the stream's snapshot is complete.
 pub async fn gap(
     session: &mut PgConnection,
     slot: &str,

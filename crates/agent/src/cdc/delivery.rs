@@ -1,5 +1,5 @@
-//! Sends batches to the sink in order. Each batch waits until no failover can undo it. The stream's position advances
-//! after each batch.
+//! Sends a change stream's batches to the sink in order. A batch is sent only when a failover can no longer undo its
+//! changes. The stream's position advances after each batch.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -28,8 +28,8 @@ pub(super) struct Delivery<'a> {
     not_before: Instant,
     /// The payload that the sink had not stored when the session was closed.
     held: Option<Payload>,
-    /// The LSN of the latest transaction that was split across batches and is known to be safe from a failover. Later
-    /// batches of that transaction need not check it again.
+    /// A large transaction is split across batches. This is the LSN of the latest such transaction that is known to be
+    /// safe from a failover. The check is skipped for that transaction's later batches.
     checked: Option<u64>,
     /// The position at which a permanent error stopped the stream. The error is reported until the stream gets past
     /// this position.

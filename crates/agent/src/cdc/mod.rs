@@ -11,7 +11,7 @@
 //! over with a new snapshot begins a new generation. Each generation has its own replication slot.
 //!
 //! All streams of a tenant share two publications and four event triggers; see `objects`. On an external server,
-//! streams poll the catalogs instead of using event triggers (`polling`), and `timeline` detects the provider's
+//! streams poll the catalogs (see `polling`) instead of using event triggers, and `timeline` detects the provider's
 //! failovers.
 //!
 //! After a schema change or an edit of the stream, `outdated` and `resend` send the affected tables again, while the
@@ -58,8 +58,8 @@ pub struct Lag {
     pub is_failing: bool,
 }
 
-/// Starts the task that runs the change streams that the registry requests. The streams run only while this member may
-/// send changes.
+/// Starts a task that fetches the list of change streams from the registry and runs those streams. The streams run
+/// only while this member may send changes.
 pub fn start(hosting: impl Into<Hosting>, api: Api, continuity: Continuity) -> watch::Receiver<Vec<Lag>> {
     let (publish, lags) = watch::channel(Vec::new());
     let hosting = hosting.into();

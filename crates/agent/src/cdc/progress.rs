@@ -15,10 +15,11 @@ use super::sink::Sink;
 /// A wait is reported only after this long; shorter ones are normal.
 const WAIT_SHOWN_AFTER: Duration = Duration::from_secs(5);
 const WAIT_DESCRIBED_EVERY: Duration = Duration::from_secs(2);
-/// A lagging stream is reported if PostgreSQL sends it nothing for this long.
+/// If a lagging stream receives nothing for this long, the report shows that the stream is waiting for PostgreSQL.
 const SILENCE_SHOWN_AFTER: Duration = Duration::from_secs(15);
 
-/// A stream's progress, shared by its task and the runner. It is kept across a pause or an edit.
+/// A stream's progress, shared by the stream's task and the runner. The progress is kept when the stream is paused or
+/// edited.
 #[derive(Clone, Default)]
 pub(super) struct Progress(Arc<Mutex<Achieved>>);
 
@@ -38,7 +39,7 @@ pub(super) struct Achieved {
     pub delivered: Option<Instant>,
     /// A replacement sink with new secrets, kept here until the task takes it.
     pub new_sink: Option<Sink>,
-    /// A description of each wait that the task is in, keyed by the time when the wait began.
+    /// Descriptions of the task's current waits, keyed by the time when each wait began.
     waits: BTreeMap<Instant, String>,
     /// An end-of-WAL LSN that the stream has not reached yet, and the time when that LSN was observed. It is cleared
     /// once the stream reaches the LSN.

@@ -1,6 +1,6 @@
-//! Reads outdated tables again while their stream continues. Such a resend takes a snapshot of the tables, and then
-//! reads their later changes from a temporary slot. The `outdated` module merges the snapshot and the changes into the
-//! stream.
+//! Sends tables again after a schema change or an edit of the stream, while the stream continues. Such a resend takes
+//! a snapshot of the tables, and then reads their later changes from a temporary slot. The `outdated` module merges
+//! the snapshot and the changes into the stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -113,7 +113,7 @@ impl<'a> Resender<'a> {
         match news {
             News::Due => {}
             News::Piece(piece) => {
-                // A new piece shows that the resend is making progress, so clear a transient error. Keep a permanent
+                // A new batch shows that the resend is making progress, so clear a transient error. Keep a permanent
                 // error, because it may occur again later in the same table.
                 let mut achieved = self.stream.progress.lock();
                 achieved.resend_error.take_if(|error| !error.is_permanent());
@@ -159,7 +159,7 @@ async fn read(
         }
         let needs_bytes = changes.wants_more();
         if changes.has_events() || changes.has_position() {
-            // Sending fails only if this future is being cancelled.
+            // `send` fails only if the receiver was dropped, and in that case this future is being dropped too.
             let _ = pieces.send(changes.take_batch()).await;
         }
         if needs_bytes {

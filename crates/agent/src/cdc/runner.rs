@@ -21,8 +21,8 @@ use super::sink::Sink;
 use super::{Lag, stream};
 use crate::hosting::Hosting;
 
-/// The maximum number of concurrent snapshots. A limit is needed because a channel's stream starts for all of the
-/// channel's tenants at once.
+/// The maximum number of concurrent snapshots. A stream can be defined for a whole migration channel. It then starts
+/// for all of the channel's tenants at once, and each tenant needs a snapshot.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 /// How often the runner looks for the slots and objects of deleted streams. This sweep is periodic because a restore
 /// can bring back a database that still has such objects.
@@ -68,7 +68,7 @@ struct Running {
     task: JoinSet<()>,
     /// Checks the rules of a proposed edit.
     check: JoinSet<()>,
-    /// Polls the tenant's tables while the stream's task is not doing so.
+    /// Polls the tenant's catalogs for schema changes while the stream is not in the `Streaming` state.
     poll: JoinSet<()>,
 }
 
@@ -251,9 +251,9 @@ impl Runner {
         }
     }
 
-    /// Polls the catalogs on behalf of streams that are not in the `Streaming` state. Such streams still need polls.
-    /// If a published table loses its key, PostgreSQL refuses to update the table until a poll removes the table from
-    /// the publication.
+    /// Polls the catalogs for schema changes, on behalf of streams that are not in the `Streaming` state. Without
+    /// these polls, a tenant's writes could fail: if a published table loses its key, PostgreSQL refuses to update the
+    /// table until a poll removes the table from the publication.
     fn poll_for_idle_streams(&mut self) {
         if !polling::is_used(self.context.hosting.server()) {
             return;

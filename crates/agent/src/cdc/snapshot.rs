@@ -44,8 +44,8 @@ const BLOCKERS: &str = "SELECT CASE pid WHEN 0 THEN 'a prepared transaction' \
 /// Lists the tables in reading order, smallest first. Applications tend to truncate small tables, and the snapshot
 /// must restart if a table is truncated before it has been read.
 const BY_SIZE: &str = "SELECT oid::bigint FROM pg_class WHERE relkind = 'r' ORDER BY relpages, oid";
-/// Whether a table is unchanged since the snapshot. Catalog rows show the state at the snapshot, whereas catalog
-/// functions see the present, so the query compares the two.
+/// Whether a table has not been altered or rewritten since the snapshot. The query compares catalog rows, which show
+/// the state at the snapshot, with the results of catalog functions, which show the current state.
 ///
 /// A changed table must not be read. A rewritten table would look empty. A column that was given another column's name
 /// would be read under the wrong masking rule.
@@ -129,7 +129,7 @@ async fn begin<'a>(
 
     let options = server.bulk_options(DUMP_ROLE, stream.database());
     let mut session = connect(&options.application_name(APPLICATION_NAME)).await?;
-    // With `row_security` off, a policy that does apply raises an error instead of hiding rows.
+    // Turn `row_security` off, so that a query fails if a row-level security policy would hide rows from it.
     let mut begin = format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET TRANSACTION SNAPSHOT {}; SET row_security = off",
         literal(&name)
@@ -337,7 +337,7 @@ impl Reader<'_> {
     }
 
     async fn flush(&mut self) {
-        // Sending fails only if this future is being cancelled.
+        // `send` fails only if the receiver was dropped, and in that case this future is being dropped too.
         let _ = self.batches.send(std::mem::take(&mut self.batch)).await;
     }
 }

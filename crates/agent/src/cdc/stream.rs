@@ -1,5 +1,5 @@
-//! The task that runs one stream. It checks the tables, sends a snapshot if the stream has no position yet, and then
-//! sends the changes from the slot.
+//! The task that runs one change stream. It checks the tables, sends a snapshot if the stream has no WAL position yet,
+//! and then sends the changes from the replication slot.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(super) struct Stream {
     pub progress: Progress,
 }
 
-/// Runs the stream. Returns only if the stream cannot continue without a new order from the registry.
+/// Runs the stream. Returns only when the stream needs new instructions (a new `StreamOrder`) from the registry.
 pub(super) async fn run(
     context: Arc<Context>,
     order: StreamOrder,
@@ -168,8 +168,9 @@ impl Stream {
             warn!(%error, "the stream has stopped; the agent keeps trying");
             self.progress.set(state, Some(&error));
             if has_begun && self.progress.position() == 0 {
-                // The next attempt starts the unfinished snapshot again with a new slot, so this slot would retain
-                // WAL for nothing. If the drop fails, the next attempt tries again and reports the error.
+                // The next attempt restarts the unfinished snapshot with a new slot. Drop the current slot, so that
+                // it does not retain WAL in the meantime. If the drop fails, the next attempt repeats the drop and
+                // reports any error.
                 let _ = self.context.drop_slot(&self.slot).await;
             }
             if delivery.recover(&error).await || began.elapsed() >= RECOVERED_AFTER {
@@ -286,8 +287,9 @@ impl Stream {
         delivery.pump(queue, read).await
     }
 
-    /// Returns the edit that has not been applied yet, if any. This function writes a WAL record, and the edit takes
-    /// effect at that record's LSN. Call this after reading the catalog, so that the record is written after the read.
+    /// Returns the pending edit of the stream's rules, if there is one. This function writes a WAL record, and the
+    /// edit takes effect at that record's LSN. The record must be written after the catalog is read, so read the
+    /// catalog first.
     async fn pending_edit(&self, session: &mut PgConnection) -> Result<Option<Edit<'_>>, Error> {
         let (applied, announced) = {
             let achieved = self.progress.lock();

@@ -4,8 +4,9 @@
 //! the sink. To detect a failover, the agent records the timeline on which each stream last sent changes. The record
 //! is kept in the tenant's database.
 //!
-//! While the server is on the recorded timeline, the agent trusts the slot. On another timeline, only the agent
-//! process that was sending the changes can prove that nothing is lost. No other process knows how far the stream got.
+//! While the server is on the recorded timeline, the agent trusts the slot. If the server is on another timeline, the
+//! agent must prove that no change is lost. Only the agent process that was sending the changes can do that, because
+//! no other process knows exactly which changes were sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,8 +59,8 @@ pub(super) struct Start<'a> {
 impl Timelines {
     /// Records that the stream's slot was created at `lsn`. Call this before sending the snapshot.
     pub(super) async fn begin(&self, start: Start<'_>, lsn: u64) -> Result<(), Stop> {
-        // Event IDs are built from LSNs. A sink that already has IDs above `lsn` would skip the snapshot's events. So
-        // report a gap if such IDs may have been sent.
+        // Event IDs are built from LSNs. A sink that already has IDs above `lsn` would mistake the snapshot's events
+        // for old events and skip them. So report a gap if such IDs may have been sent.
         if self.0.lock().get(start.slot).is_some_and(|sent| sent.at_most > lsn) {
             return Err(Stop::Gap(LOST_CHANGES.to_owned()));
         }
@@ -74,8 +75,8 @@ impl Timelines {
         let end = slots::flushed_lsn(start.server).await?;
         let recorded = polling::timeline(start.session, start.slot).await?;
         // The progress that this process remembers is valid only if no other agent has sent changes in the meantime.
-        // The epoch shows whether another agent was active. A failover at the provider raises the epoch by one,
-        // whereas a handover to another agent and back raises it by two.
+        // The epoch shows whether another agent was active. A failover at the provider raises the epoch by one. If
+        // another agent takes over the server and later hands it back, the epoch rises by two.
         let is_last = |sent: &Sent| {
             start.epoch <= sent.epoch + 1 && recorded == Some(name(&sent.system, sent.timeline))
         };

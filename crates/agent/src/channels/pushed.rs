@@ -1,4 +1,4 @@
-//! Fetches pushed channels from the registry and caches them in memory.
+//! Fetches the migration files of channels that were pushed to the registry, and caches the files in memory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl PushedChannels {
     /// Returns the channel as it was pushed at `revision`. If that revision is not cached, the channel is fetched from
     /// the registry, and may then come from a later push.
     pub async fn get(&self, name: &str, revision: u64) -> Result<Arc<Channel>, Error> {
-        // Each trial of a push has its own temporary channel. Evict the channels of all other trials.
+        // Each trial run of pushed migrations has its own temporary channel. Evict all trial channels except `name`.
         let is_kept = |other: &String| other == name || !other.starts_with(trial::PREFIX);
         self.cache.lock().retain(|other, _| is_kept(other));
         self.newest.lock().retain(|other, _| is_kept(other));

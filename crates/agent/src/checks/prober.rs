@@ -33,8 +33,8 @@ pub struct Prober {
 
 impl Prober {
     /// Returns the tenants to probe now: a few tenants with an open finding, the next `many` tenants in round-robin
-    /// order, and the tenants that were postponed earlier. A tenant in `busy` has a running step. Its probe is
-    /// postponed, so that no probe waits for a step.
+    /// order, and the tenants that were postponed earlier. `busy` lists the tenants on which an operation's step is
+    /// running. Their probes are postponed, so that no probe waits for a step.
     pub fn next(
         &mut self,
         all: &BTreeSet<TenantId>,
@@ -50,7 +50,7 @@ impl Prober {
         &due - busy
     }
 
-    /// The tenants with an open finding from this agent process's probes.
+    /// The tenants with an open finding. Only probes since the agent started are considered.
     pub fn open(&self) -> &BTreeSet<TenantId> {
         &self.open
     }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn inconclusive_probes_never_close_a_finding_and_three_in_a_row_open_one() {
+    fn inconclusive_probes_close_no_finding_and_the_third_in_a_row_opens_a_finding() {
         let (mut prober, one) = (Prober::default(), TenantId::from_random(1));
         let mut record = |probed: Result<(), Error>| {
             let mut results = ProbeResults::default();

@@ -1,4 +1,4 @@
-//! Validates the addresses at which services reach the instance, one per network.
+//! Validates the addresses at which services reach PostgreSQL. There is one address per network.
 //!
 //! The agent advertises an address to the registry only after PostgreSQL's certificate includes that host. Otherwise
 //! clients could not verify the certificate.

@@ -225,7 +225,7 @@ mod tests {
     const PASSWORD: &str = "external.password_file=/etc/reeve/password";
 
     #[test]
-    fn services_get_the_servers_address_unless_another_is_set() {
+    fn the_advertised_address_defaults_to_the_address_of_the_external_server() {
         let advertised =
             |flags: &[&str]| layered(FILE, flags).unwrap().config.advertised_endpoints()[0].to_string();
         assert_eq!(advertised(&[PASSWORD]), "default=db.example:6000");
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn the_error_names_a_key_that_is_invalid_or_belongs_to_the_other_mode() {
         for (flag, key) in [
-            // A key of the other mode is refused even with its default value.
+            // A key that applies only to a managed server is refused, even if it is set to its default value.
             ("postgres.port=5432", "postgres.port"),
             ("postgres.memory=8GB", "postgres.memory_mb"),
             ("postgres.default_cidrs=[\"10.0.0.0/8\"]", "postgres.default_cidrs"),

@@ -479,7 +479,7 @@ impl Config {
         endpoints
     }
 
-    /// The external server's settings, unless the agent runs PostgreSQL itself.
+    /// The external server's settings. `None` if the agent runs PostgreSQL itself.
     pub fn external(&self) -> Option<&ExternalSettings> {
         (self.postgres.mode == Mode::External).then_some(&self.external)
     }

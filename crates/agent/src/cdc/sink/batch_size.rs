@@ -62,8 +62,8 @@ impl BatchSize {
         (self.limit, self.successes) = (proven.unwrap_or(bytes / 2), 0);
     }
 
-    /// Records a failure that may be due to the request's size. Only a second failure in a row lowers the limit, so
-    /// the first retry is the same request with the same id.
+    /// Records a failure that may be due to the request's size. The first failure does not lower the limit, so that
+    /// the first retry is the same request with the same id. Each further failure in a row lowers the limit.
     pub(super) fn failed(&mut self, bytes: usize) {
         if std::mem::replace(&mut self.has_failed, true) {
             self.too_large(bytes);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receivers_limit_is_rarely_exceeded_and_a_raised_limit_is_found() {
+    fn requests_rarely_exceed_the_sinks_limit_and_grow_when_that_limit_is_raised() {
         let mut size = BatchSize::new();
         assert_eq!(send(&mut size, 10_000, 102_400), 10);
         assert_eq!(size.limit(), 64 << 10);

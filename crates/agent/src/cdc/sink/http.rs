@@ -13,7 +13,8 @@ use zeroize::Zeroizing;
 use super::batch_size::BatchSize;
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-/// A failure is blamed on a single event's size only if the event is at least this large.
+/// When a request with a single event fails, the cause may be unclear. The error message then suggests a size limit as
+/// the cause only if the request is at least this large.
 const LARGE_EVENT_BYTES: usize = 64 << 10;
 
 type Events = [(EventId, Range<usize>)];

@@ -1,4 +1,4 @@
-//! The sinks: an HTTP endpoint, which gets signed batches, and NATS JetStream.
+//! A sink receives a change stream's events. It is either NATS JetStream or an HTTP endpoint that gets signed batches.
 //! Errors never include a URL's path or a credential.
 
 mod batch_size;

@@ -142,8 +142,8 @@ impl Nats {
         let client = self.servers.connect().await?;
         let inbox = client.new_inbox();
         let replies = client.subscribe(format!("{inbox}.*")).await;
-        // Send one message at a time to a cluster. A cluster may remember the ID of a pipelined message that it
-        // rejected, and then mistake the retry for a duplicate.
+        // Send one message at a time to a NATS cluster. Such a cluster may remember the ID of a pipelined message
+        // that it rejected, and then mistake the retry for a duplicate.
         let is_cluster = client.server_info().cluster.is_some();
         Ok(Session {
             replies: replies.map_err(|error| error.to_string())?,

@@ -95,8 +95,8 @@ impl Servers {
         for address in addresses {
             match self.options(to)?.connect(format!("nats://{address}")).await {
                 Ok(client) => return Ok(client),
-                // Keep the earlier error. It may come from an address that answered, which makes it more useful than
-                // an I/O error.
+                // Do not replace an earlier error with an I/O error. The earlier error may come from a server that
+                // answered, and such an error is more useful.
                 Err(error) if failure.is_some() && error.kind() == ConnectErrorKind::Io => {}
                 Err(error) => failure = Some(error),
             }

@@ -27,11 +27,11 @@ pub(super) struct LoginSuccess {
     pub schema_version: Option<u32>,
 }
 
-/// Whether the tenant should be probed: it has admission rules and an enabled login.
+/// Whether the tenant should be probed: it has an enabled login, and the server has rules that let it connect.
 ///
-/// On an external server, a tenant is probed even if it has no login in `logins`. For such a server, `logins` is read
-/// from the catalog, and therefore lacks any login that was lost in a failover. The probe must detect such a lost
-/// login.
+/// On an external server, a tenant is probed even if it has no login in `logins`, because the probe must detect a
+/// login that was lost in a failover. For such a server, `logins` is read from the catalog, so a lost login is missing
+/// from `logins` too.
 pub(super) fn is_served(hosting: &Hosting, logins: &BTreeMap<String, String>, tenant: &TenantId) -> bool {
     let has = |ending| logins.contains_key(Ident::role(tenant, ending).as_str());
     let has_login = has(RoleSuffix::A) || has(RoleSuffix::B);

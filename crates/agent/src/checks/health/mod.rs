@@ -8,8 +8,8 @@
 //! - after a failed probe,
 //! - and once per `login_every` in any case.
 //!
-//! Tenants whose last probe failed go first, and get up to half of a round's probes. Once a server has a thousand
-//! tenants, additional tenants increase only the cost of the query that reads the load.
+//! Tenants whose last probe failed go first, and get up to half of a round's probes. Beyond a thousand tenants per
+//! server, only the query that reads the load becomes more expensive.
 //!
 //! These checks never run a tenant's code with more privileges than the tenant has.
 
@@ -71,7 +71,8 @@ pub struct HealthPlan {
 }
 
 impl HealthPlan {
-    /// How many probes a round needs, not counting retries, so that no tenant's result expires in the registry.
+    /// The minimum number of probes per round, not counting retries. With fewer probes, a tenant's result would expire
+    /// in the registry before the tenant is probed again.
     fn least_tries(&self, tenants: usize) -> usize {
         check_schedule::due(tenants, self.every.as_millis() as u64, check_schedule::PROVED_MS)
     }
@@ -90,7 +91,7 @@ impl HealthPlan {
 pub struct DatabaseHealth {
     /// When the last login probe ended.
     pub tried: Option<Instant>,
-    /// When a login last succeeded. Each later round that finds `login_state` unchanged renews this time.
+    /// When a login last succeeded. If a later round finds `login_state` unchanged, that round counts as a success too.
     last_success: Option<Instant>,
     /// A summary of everything that a login depends on, such as the roles and the credential version. Updated each
     /// round.
@@ -274,7 +275,7 @@ impl HealthChecker {
             (tenant, tried)
         });
         let tried: Vec<_> = stream::iter(tried).buffer_unordered(CONCURRENCY).collect().await;
-        // A failure proves nothing if a step changed the tenant meanwhile.
+        // Ignore a failed probe if an operation's step changed the tenant during this round.
         let touched = self.tenants.touched_since(began);
         let mut results = self.results.lock();
         let mut is_unexplained = false;

@@ -1,4 +1,5 @@
-//! Caches the passwords for login probes until the tenant leaves or its credential version changes.
+//! Caches the passwords for login probes. A password stays cached until its tenant leaves this server or the tenant's
+//! credential version changes.
 //!
 //! Even a password that PostgreSQL rejects stays cached. Each fetch writes an audit record, so fetching the password
 //! for every probe would flood the audit log.
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use crate::checks::isolation::TenantSource;
 use crate::credentials::{CredentialSelector, CredentialSource, Login};
 
-/// The first pause between two fetches of a rejected password.
+/// The initial backoff before a rejected password is fetched again.
 const PAUSE: Duration = Duration::from_secs(60);
 
 /// The passwords of the tenants on this server.

@@ -1,5 +1,5 @@
-//! Decides why a tenant's login is rejected: it was either lost in the provider's failover, or changed on the running
-//! server.
+//! Decides why PostgreSQL rejects a tenant's login. Either the login was lost when the hosting provider failed over,
+//! or it was changed on the running server.
 //!
 //! An asynchronous replica may lack the last password rotation. If that replica is promoted, it rejects the tenant's
 //! login at the first probe after the failover.
@@ -44,9 +44,9 @@ impl Rejections {
 
     /// Records a rejection. `starts` counts how often the server has started or failed over.
     ///
-    /// A login does not count as lost if it was already being rejected before the last restart, because an operator
-    /// may have disabled the login. A single earlier rejection is not enough for that conclusion, since a probe can
-    /// reach the restarted server before the agent notices the restart.
+    /// A login that was already failing before the last restart does not count as lost, because an operator may have
+    /// disabled it. The exception is a login that worked, and then failed only one probe. That probe may have reached
+    /// the restarted server before the agent noticed the restart.
     pub(super) fn note_rejected(&mut self, tenant: &TenantId, starts: u32, why: Rejection) {
         let last = self.last.get(tenant).copied();
         let is_lost = match last {

@@ -48,9 +48,9 @@ impl PeriodicSchedule {
 }
 
 impl HealthSchedule {
-    /// Chooses the candidates to probe. `many` is the normal number to choose, and up to half of that number goes to
-    /// tenants that failed recently. `least` is the minimum number of other tenants, and applies even if the total
-    /// then exceeds `many`.
+    /// Chooses which of `candidates` to probe, normally `many` of them. Up to half of the `many` probes go to tenants
+    /// that failed recently. At least `least` probes are available for the other tenants, even if the total then
+    /// exceeds `many`.
     pub(super) fn tries(
         &mut self,
         results: &BTreeMap<TenantId, DatabaseHealth>,

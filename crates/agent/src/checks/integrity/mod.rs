@@ -3,7 +3,7 @@
 //! ```text
 //! PostgreSQL's count of checksum failures ─┐
 //! the schedule ─► pages, then amcheck ─────┼─► Results (a file) ─► the registry's leader, /metrics
-//! requests ─────► the same ────────────────┘
+//! requests ─────► pages, then amcheck ─────┘
 //! ```
 //! Requested checks have their own worker, so that they do not wait for the scheduled check of a large database.
 
@@ -184,8 +184,9 @@ impl Checker {
     }
 }
 
-/// Returns two maps. The first has an entry for each tenant's database and for [`SERVER`]. The second maps the
-/// identity of every other database to its name.
+/// Reads the state of all databases, and returns two maps. The first has an entry for each tenant's database. It also
+/// has the entry [`SERVER`], which covers the shared catalogs and all other databases. The second map gives the name
+/// of each of those other databases.
 async fn observe(host: &Host) -> Result<(BTreeMap<String, Observed>, BTreeMap<Identity, String>), Error> {
     let rows: Vec<(String, i64, Option<i64>, bool)> =
         sqlx::query_as(FAILURES).fetch_all(host.server()).await?;

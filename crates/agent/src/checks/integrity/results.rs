@@ -85,8 +85,8 @@ struct Record {
     /// Only `amcheck` can detect this damage. A standby does not run `amcheck`, so its checks cannot clear the damage.
     needs_amcheck: bool,
     last_failure: Option<i64>,
-    /// `Some` while an urgent check is pending. The value is true if that check may clear the recorded damage when it
-    /// finds nothing.
+    /// `Some` while an urgent check is pending. With `Some(true)`, a clean result of that check may clear the recorded
+    /// damage.
     wanted: Option<bool>,
     error: Option<String>,
     /// How many checks in a row have failed, and when the last of them ended.
@@ -135,7 +135,7 @@ impl Results {
         self.is_incomplete
     }
 
-    /// Restores each database's damage from the registry's record, after the results file was lost.
+    /// Copies the known damage of each database from the registry into these results, after the results file was lost.
     pub(super) fn recall(&mut self, known: impl IntoIterator<Item = (String, String)>) {
         if !self.is_incomplete || self.databases.is_empty() {
             return;
@@ -220,8 +220,8 @@ impl Results {
                 record.last_failure = seen.last_failure;
                 if record.damage.is_none() {
                     record.damage = Some(FAILED_READ.to_owned());
-                    // Request a check to find the damaged relation. That check must not clear the damage even if it
-                    // finds nothing, since the disk or the memory that caused the failed read is still faulty.
+                    // Request a check to find the damaged relation. Even if that check finds nothing, it must not
+                    // clear the damage, because the disk or memory that caused the checksum failure is still faulty.
                     record.wanted.get_or_insert(false);
                     has_changed = true;
                 }
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_release_0_3_opens() {
+    fn a_results_file_written_by_release_0_3_can_be_loaded() {
         let folder = crate::release_data::agent_folder("vn-1");
         let results = Fixture::load(&folder.path().join("integrity.json")).0;
         assert_eq!((results.is_incomplete(), results.databases.len()), (false, 4));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_read_survives_restarts_and_is_cleared_by_a_requested_check() {
+    fn a_checksum_failure_is_remembered_across_restarts_until_a_requested_check_passes() {
         let mut one = Fixture::new();
         one.observe(1, Some(5));
         one.run(Lane::Urgent, 0, clean(true));
@@ -474,7 +474,7 @@ mod tests {
     fn damage_stays_with_a_database_that_is_replaced_and_put_back() {
         let mut one = Fixture::new();
         one.run_requested(inconsistent());
-        // Takes the OIDs of the live and the replaced databases. Returns the live database's and the server's damage.
+        // Takes the OIDs of the live and the replaced databases. Returns the damage reported for "db" and `SERVER`.
         let mut swap = |live: i64, kept: &[i64]| {
             let seen = |oid| Observed { identity: (oid, 7), last_failure: None, can_amcheck: false };
             let databases = [("db".to_owned(), seen(live)), (SERVER.to_owned(), seen(0))];

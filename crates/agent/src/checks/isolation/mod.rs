@@ -34,10 +34,10 @@ use crate::unlisted::UnlistedCheck;
 /// The maximum number of findings per rule and tenant. Without a limit, one tenant's findings could fill the report.
 const ALIKE_MAX: usize = 10;
 /// Replaces `ALIKE_MAX` for findings about databases that Reeve did not create. This limit is higher because an
-/// operator needs each database's name in order to close or allow that database.
+/// operator must handle each such database by name, and either close it to connections or allow it.
 const FOREIGN_DATABASES_MAX: usize = 100;
 
-/// Which tenants this server hosts, and which of them a step is working on.
+/// Lists the tenants on this server, and the tenants that an operation's step is working on.
 pub trait TenantSource: Send + Sync {
     /// The tenants that the registry has placed here, according to this agent's records.
     fn known(&self) -> BTreeSet<TenantId>;
@@ -91,7 +91,8 @@ pub struct IsolationPlan {
 }
 
 impl IsolationPlan {
-    /// How many databases one round must check, so that every tenant's last check stays recent enough for the registry.
+    /// How many databases one round must check. The number is high enough that each tenant is checked again before the
+    /// registry considers its last check outdated.
     fn databases_of(&self, tenants: usize) -> usize {
         let every_ms = self.every.as_millis() as u64;
         self.databases.max(check_schedule::due(tenants, every_ms, check_schedule::AUDITED_MS))
@@ -146,7 +147,8 @@ impl IsolationChecker {
         Some((state.last.clone()?, state.open.len()))
     }
 
-    /// Forgets all rounds. Call it when the instance stops being the primary, as another agent then runs the checks.
+    /// Forgets all rounds. Call this when the instance stops being the primary, because another agent then runs the
+    /// checks.
     pub fn reset(&self) {
         *self.state.lock() = FindingsState::default();
     }

@@ -46,8 +46,8 @@ fn has_capability(server: &Server, name: &str) -> bool {
     }
 }
 
-/// Returns the findings that prevent one tenant from becoming active. They may be about the tenant or about the whole
-/// server. The cost of this check barely depends on the number of other tenants.
+/// Returns the findings that prevent `tenant` from becoming active. A finding may be about the tenant or about the
+/// whole server. The cost of this check barely depends on the number of other tenants.
 pub async fn check_tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,

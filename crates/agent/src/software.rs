@@ -1,4 +1,4 @@
-//! Reads what is installed with PostgreSQL: the versions of its collation libraries, its extensions and pgBackRest.
+//! Reads the versions of PostgreSQL's collation libraries and extensions, and checks that pgBackRest is usable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +52,8 @@ impl SoftwareReport {
         reading.software.clone()
     }
 
-    /// Reads the installed software. Call this function once before [`SoftwareReport::current`]. If it fails, the
-    /// previous reading is kept.
+    /// Takes a new reading. If that fails, the previous reading is kept. Call this function once before the first call
+    /// of [`SoftwareReport::current`].
     pub(crate) async fn refresh(&self, executor: &StepExecutor) {
         let read = tokio::time::timeout(TIMEOUT, read(&executor.hosting, &executor.allowed.extensions)).await;
         let mut reading = self.0.lock();

@@ -1,11 +1,12 @@
 //! Finds replaced databases (`TENANT_old_…`, kept after a restore) that the registry does not list.
 //!
-//! Such a database can appear after a failover to a lagging replica. Either the replica missed the undo of a restore,
-//! or it missed the drop of a replaced database. The registry does not know the database, and so never expires it. If
-//! an undo was missed, the database may hold the only copy of some rows.
+//! Such a database can appear after a failover to a lagging replica. The old primary had dropped the database, or had
+//! renamed it back to undo a restore, but the replica missed that change. The registry does not know the database, and
+//! so never expires it. If the replica missed an undo, the database may hold the only copy of some rows.
 //!
-//! Also finds the databases of tenants that a restored registry does not know. The other isolation rules do not report
-//! these databases, because the agent still has its own records of the tenants.
+//! This module also finds the databases of tenants that are missing from the registry after it was restored from a
+//! backup. The other isolation rules do not report these databases, because the agent still has its own records of the
+//! tenants.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +24,7 @@ use tracing::debug;
 const REPLACED: &str = "SELECT datname::text FROM pg_database \
     WHERE datname ~ '^t_[0-9a-f]{12}_old_[0-9a-f]{16}$' AND left(datname, 14) = ANY ($1) AND oid IN {our_databases}";
 const EXISTING: &str = "SELECT datname::text FROM pg_database WHERE datname::text = ANY ($1)";
-/// This timeout is short, because the findings of the other isolation rules are not reported until the call to the
-/// registry ends.
+/// This timeout is short, because waiting for the registry delays the report of all other isolation findings.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fails if the tenant has an unlisted database. Deleting the tenant would drop that database without a backup.
@@ -68,8 +68,8 @@ impl UnlistedCheck {
             Err(error) => debug!(%error, "the registry's list of replaced databases was not read"),
         }
         if !self.unlisted.is_empty() {
-            // List the databases again, because a step may have dropped or renamed a database meanwhile. The registry
-            // no longer lists such a database either, and it must not be reported as a finding.
+            // A step may have dropped or renamed a database after the first query. The registry would then call that
+            // database unlisted. Query the server again, to avoid reporting a database that is gone.
             let remaining = replaced(server, tenants).await?;
             self.unlisted.retain(|name| remaining.contains(name));
         }
@@ -84,7 +84,8 @@ impl UnlistedCheck {
         Ok(self.unlisted.iter().map(finding).collect())
     }
 
-    /// Checks whether the registry knows the databases of the `omitted` tenants, which its admission list lacks.
+    /// Asks the registry whether it knows the databases of the `omitted` tenants. These tenants are missing from the
+    /// admission list that the registry sent to this agent.
     pub(crate) async fn check_omitted(
         &mut self,
         server: &Server,

@@ -1,8 +1,8 @@
 //! Repairs isolation findings for the rules that the configuration lists. Each repair first checks the catalogs again.
 //!
-//! Like a step, the caller must hold a tenant's lock while it changes that tenant. Each function returns whether
-//! it changed anything. On a shared server, a repair changes only Reeve's own roles and databases, and never grants a
-//! privilege.
+//! The caller must hold a tenant's lock while repairing that tenant. An operation's steps take the same lock. Each
+//! function returns whether it changed anything. On a shared server, a repair changes only Reeve's own roles and
+//! databases, and never grants a privilege.
 
 pub(crate) mod after_revert;
 pub(crate) mod failed;
@@ -27,7 +27,7 @@ use crate::hosting::Hosting;
 
 pub use crate::config::REPAIRABLE;
 
-/// The shared databases and the agent's role. They should have no per-database or per-role settings.
+/// The databases that belong to no tenant, and the agent's role. None of them should have settings of its own.
 const COMMON: [&str; 5] = ["postgres", "template0", "template1", CANARY, "ctl_agent"];
 
 /// Lists the roles and databases in `$1` that have settings. If `$2` is true, also lists the settings of `ALTER ROLE
@@ -44,8 +44,10 @@ const WITH_SETTINGS: &str = "SELECT r.rolname::text, d.datname::text FROM pg_db_
 /// - other roles' sessions in the tenant's database;
 /// - the tenant's sessions that lack TLS or come from a forbidden address.
 ///
-/// The temporary login of a side database (`_new_`) may stay connected to that side database. `$1`: the tenant. `$2`:
-/// exempt roles. `$3`: the allowed address ranges.
+/// A restore loads into a temporary `_new_` database, using a login role of the same name. That role may stay
+/// connected to that database.
+///
+/// `$1`: the tenant. `$2`: exempt roles. `$3`: the allowed address ranges.
 const END_TENANT_SESSIONS: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a LEFT JOIN pg_stat_ssl s ON s.pid = a.pid \
     WHERE a.backend_type IN ('client backend', 'walsender') AND coalesce(a.usename::text, '') <> ALL ($2) \
     AND NOT coalesce(a.usename = a.datname AND a.datname ~ '_new_[0-9a-f]{16}$' AND (a.client_addr IS NULL OR s.ssl), false) \

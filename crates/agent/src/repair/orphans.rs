@@ -4,6 +4,9 @@
 //! F5 with a tenant's name ─► signed as deleted? ─► reported and accepted for long enough? ─► removed and verified
 //!                               └ no: only reported; an operator decides                       └ failed: retried with backoff
 //! ```
+//!
+//! "Signed as deleted" means that a signed record shows the tenant as deleted. "Accepted" means that the registry has
+//! stored the finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,9 +35,9 @@ impl OrphanReaper {
         OrphanReaper { pause, after, allowed, reported_at: BTreeMap::new(), retries: BTreeMap::new() }
     }
 
-    /// The tenants whose leftovers should be removed now. `gone` has the tenants that a signed record shows as deleted.
-    /// `accepted` has the findings that the registry has stored. It is `None` while the agent is waiting for the
-    /// registry to acknowledge a report.
+    /// The tenants whose leftovers should be removed now. `gone` lists the tenants that are deleted, according to a
+    /// signed record. `accepted` lists the findings that the registry has stored. `accepted` is `None` while the agent
+    /// is waiting for the registry to acknowledge a report.
     pub fn due(
         &mut self,
         found: &[ObservedFinding],
@@ -66,7 +69,7 @@ impl OrphanReaper {
         retries.or_insert_with(|| Backoff::of(self.pause)).note(now);
     }
 
-    /// The F5 findings of each deleted tenant, except tenants that have an allowed role or database.
+    /// The F5 findings of each deleted tenant. Skips a tenant if `allowed` lists its database or one of its roles.
     fn leftovers<'a>(
         &self,
         found: &'a [ObservedFinding],
@@ -158,7 +161,7 @@ mod tests {
         // The wait starts again for leftovers that disappear and return.
         assert_eq!(rounds.due(&[], all, 7_601), []);
         assert_eq!(rounds.due(&found, all, 7_602), []);
-        // The records stop showing the tenant as deleted.
+        // Nothing is removed once the tenant is no longer recorded as deleted.
         rounds.gone.clear();
         assert_eq!(rounds.due(&found, all, 12_000), []);
 

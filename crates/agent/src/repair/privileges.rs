@@ -8,7 +8,7 @@ use reeve_database::provision::{CANARY, database_grants};
 use reeve_database::{Error, Statement};
 use reeve_domain::TenantId;
 
-/// The shared databases and their owners.
+/// The common databases, which belong to no tenant, and their owners.
 const COMMON: [(&str, &str); 4] = [
     ("postgres", "ctl_agent"),
     ("template0", "ctl_agent"),
@@ -24,7 +24,7 @@ const GRANTS: &str = "SELECT DISTINCT r.rolname::text, a.is_grantable FROM pg_da
     AND (r.rolname IS NULL OR r.rolname <> ALL ($2)) \
     AND (a.is_grantable OR coalesce(r.rolname NOT IN ($1, $1 || '_a', $1 || '_b', $1 || '_ddl', $1 || '_mig', $1 || '_read'), true))";
 
-/// Repairs the owners and privileges of the shared databases.
+/// Repairs the owners and privileges of the common databases.
 pub(super) async fn of_instance(hosting: &Hosting, allowed: &AllowedObjects) -> Result<bool, Error> {
     let mut changed = restore_common_owners(hosting).await?;
     for database in ["postgres", "template1", CANARY] {
@@ -34,20 +34,20 @@ pub(super) async fn of_instance(hosting: &Hosting, allowed: &AllowedObjects) -> 
 }
 
 /// Repairs the owner and privileges of a tenant's database, and the privileges on its catalogs. Also restores the
-/// owners of the shared databases, because one of the tenant's roles may have become their owner.
+/// owners of the common databases, because one of the tenant's roles may have become their owner.
 pub(super) async fn of_tenant(
     hosting: &Hosting,
     allowed: &AllowedObjects,
     tenant: &TenantId,
 ) -> Result<bool, Error> {
-    // On a shared server, ownership identifies Reeve's databases, so never change a database's owner there.
+    // On a shared server, Reeve recognizes its databases by their owner, so never change an owner there.
     if hosting.server().is_shared() {
         return revoke(hosting, allowed, tenant.as_str()).await;
     }
     let mut changed = restore_common_owners(hosting).await?;
     changed |= revoke(hosting, allowed, tenant.as_str()).await?;
-    // A tenant without HBA rules is not served here. An operator may have restored its database on purpose, so leave
-    // the owner and the catalogs unchanged.
+    // If the tenant has no HBA rules, this server does not serve it. An operator may have restored the database here
+    // on purpose, so leave the owner and the catalogs unchanged.
     if !hosting.has_rules(tenant) {
         return Ok(changed);
     }
@@ -72,7 +72,7 @@ async fn restore_common_owners(hosting: &Hosting) -> Result<bool, Error> {
     Ok(changed)
 }
 
-/// If the database has another owner, restores `owner` and then runs `rights`.
+/// If `owner` does not own the database, makes it the owner and then runs the statements in `rights`.
 async fn restore_owner(
     hosting: &Hosting,
     database: &str,

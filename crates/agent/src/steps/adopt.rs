@@ -1,5 +1,6 @@
-//! The step `adopt_database`: takes over a tenant's database and roles that are already on the server. Either they
-//! came with a restored server, or an operator is reclaiming a database that the registry did not know.
+//! The step `adopt_database`: takes over a tenant's database and roles that are already on the server. This happens
+//! after the server was restored from a WAL archive, or when an operator reclaims a database that is missing from the
+//! registry.
 
 use reeve_database::Error;
 use reeve_database::backup::unlogged;
@@ -43,8 +44,8 @@ pub(super) async fn adopt(context: &Context<'_>) -> StepResult {
     if provision::comment(hosting.server(), tenant.as_str()).await?.as_deref() != Some(READY) {
         return Err(absent());
     }
-    // The WAL archive may end at a time when the database was still empty. That happens if it ends before the first
-    // migration, or before a loaded database replaced the empty database.
+    // A tenant's database starts empty. Migrations then fill it, or a database with loaded data replaces it. If the
+    // WAL archive ends before that point, the restored database is still empty.
     let (schema_version, schema_checksum) =
         reeve_database::backup::schema_of(hosting.server(), tenant.as_str()).await?;
     if order.has_schema && schema_version == 0 {
@@ -113,7 +114,7 @@ async fn find_versions(
     Ok(())
 }
 
-/// Drops the database and the roles. That loses nothing, since the WAL archive still has the data.
+/// Drops the database and the roles. No data is lost, because the WAL archive still has it.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     database::drop(context).await?;
     roles::drop(context).await

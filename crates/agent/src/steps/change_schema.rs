@@ -1,7 +1,7 @@
-//! The step `change_schema`: takes a database that is in use one version closer to its target.
+//! The step `change_schema`: migrates a live database by one version towards the target version.
 //!
-//! The ledger inside the database records which files have been applied, and each entry commits together with its
-//! file. So an attempt can be repeated after any crash, even on another primary.
+//! The ledger, a table inside the database, records which migration files have been applied. A file's changes and its
+//! ledger entry are committed together. So an attempt can be repeated after any crash, even on another primary.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
 /// already applied stay applied.
 pub(super) async fn undo(context: &Context<'_>) -> StepResult {
     match run(context, true).await {
-        // The same permanent error stopped the forward attempt before it ran anything, so there is nothing to undo.
+        // `forward` would have hit the same permanent error before it ran any file, so there is nothing to undo.
         Err(error) if error.is_permanent() => {
             Ok(Outcome::AlreadyTrue(Proof::of(format!("nothing was read: {error}"))))
         }
@@ -112,8 +112,8 @@ impl Migrator<'_> {
             match audited_tables::settle(hosting.server(), self.session(), &channel.setup, is_newest).await {
                 Ok(warnings) => warnings,
                 Err(error) if self.order.current_version == self.order.target_version => return Err(error),
-                // Report the new version instead of this error. The next attempt then only has to mark the audited
-                // tables.
+                // The version has changed, so report the new version instead of this error. The next attempt then
+                // only has to mark the audited tables.
                 Err(_) => return self.report(false).await,
             };
         Ok(match self.report(true).await? {
@@ -132,8 +132,8 @@ impl Migrator<'_> {
 
     /// Takes the next action, and returns whether the target is reached.
     ///
-    /// This function returns as soon as it has changed the version. Any further work could fail. The step would then
-    /// report that error, and the registry would not learn the new version.
+    /// Returns as soon as the version has changed. If it went on and then failed, the step would report only the
+    /// error, and the registry would not learn the new version.
     async fn next(&mut self) -> Result<bool, Error> {
         let ledger = Ledger::read(self.session()).await?;
         let applied = ledger.versions(&self.channel.versions)?;
@@ -192,8 +192,8 @@ impl Migrator<'_> {
         Ok(change.is_last && pending.is_empty())
     }
 
-    /// Creates the channel's schemas. Also runs the start callbacks, unless this order continues a migration that has
-    /// already begun.
+    /// Creates the channel's schemas. Also runs the callback scripts for the start of a migration, unless this
+    /// migration has already applied a version.
     async fn start(&mut self) -> Result<(), Error> {
         self.live.runner.create_schemas().await?;
         let channel = self.channel;
@@ -277,8 +277,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Applies repeatable files, which are written for the newest version. If the target is an earlier version, skips
-    /// each file that needs a later version.
+    /// Applies repeatable files. These files are written for the newest schema version. If the target is an older
+    /// version, skips the files that cannot run on that version.
     async fn apply_repeatables(&mut self, pending: &[&Migration]) -> Result<(), Error> {
         self.prepare_extensions(pending).await?;
         let is_newest = self.order.target_version as usize == self.channel.versions.len();

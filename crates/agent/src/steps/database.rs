@@ -25,8 +25,8 @@ pub(crate) async fn create(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof.with_warnings(&warnings)))
 }
 
-/// The step `drop_database`. If the tenant is being deleted, first writes a deletion marker to the backup store. The
-/// marker thus exists before the drop reaches the WAL archive.
+/// The step `drop_database`. If the tenant is being deleted, first writes a deletion marker to the backup store, so
+/// that the marker exists before the WAL archive records the `DROP DATABASE`.
 pub(super) async fn mark_and_drop(context: &Context<'_>) -> StepResult {
     let warnings = match context.input {
         Some(Input::DropDatabase(order)) => deletion_marker::write(context, order).await,
@@ -35,7 +35,7 @@ pub(super) async fn mark_and_drop(context: &Context<'_>) -> StepResult {
     Ok(drop(context).await?.with_warnings(&warnings))
 }
 
-/// Drops the database and its side databases, and terminates their sessions.
+/// Drops the tenant's database and any extra databases left by a restore or a move. Terminates their sessions.
 pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     remove(context, false).await
 }

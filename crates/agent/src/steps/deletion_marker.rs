@@ -24,8 +24,8 @@ pub(super) fn now(is_erased: bool) -> Deletion {
     Deletion { is_erased, micros: Timestamp::now().as_microsecond() }
 }
 
-/// Writes the marker to the backup store, and to the store that is its copy. Returns a warning for each write that
-/// failed.
+/// Writes the marker to the backup store. If that store is copied to a second store, writes the marker there too.
+/// Returns a warning for each write that failed.
 pub(super) async fn write(context: &Context<'_>, order: &MarkDeletion) -> Vec<String> {
     let warning = |name: &str, error: Error| {
         format!(
@@ -36,8 +36,8 @@ pub(super) async fn write(context: &Context<'_>, order: &MarkDeletion) -> Vec<St
         Ok(stores) => stores,
         Err(error) => return vec![warning(&order.store, error)],
     };
-    // `write_to` uses these expected contents to check that a store's folder is mounted. Otherwise it could write the
-    // marker into an empty mount point.
+    // `write_to` checks that a store's folder has these contents, so that it never writes the marker into an empty
+    // mount point.
     let expected = Expected { backups: order.store_has_backups, archives: order.store_has_archives };
     let in_copy = Expected { backups: order.copy_is_started, archives: false };
     let mut warnings = Vec::new();
@@ -91,7 +91,8 @@ async fn read_from(access: &StoreAccess, tenant: &str) -> Result<Option<Deletion
     Ok(deletion::read(&store, tenant).await?)
 }
 
-/// Fails if one of the markers forbids the recovery. Returns a warning for a deletion that the order allows.
+/// Fails if one of the markers forbids the recovery. Returns a warning if the tenant was deleted but
+/// `order.allows_deleted` is set.
 fn judge(order: &CheckDeletion, markers: &[Deletion]) -> Result<Option<String>, Error> {
     let outdated_before = order.outdated_before.as_ref().and_then(time::micros).unwrap_or(0);
     let current = markers.iter().filter(|marker| marker.micros >= outdated_before);
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_erasure_always_forbids_and_an_outdated_marker_never_does() {
+    fn an_erasure_marker_forbids_recovery_unless_it_is_outdated() {
         let marker = |is_erased, micros| Deletion { is_erased, micros };
         for (markers, allows_deleted, expected) in [
             (vec![], false, "go on"),

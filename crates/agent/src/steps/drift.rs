@@ -92,8 +92,8 @@ async fn expected(
 async fn build(shadow: &Context<'_>, channel: &Channel, order: &v1::CheckDrift) -> Result<Expected, Error> {
     roles::create(shadow).await?;
     database::create(shadow).await?;
-    // Only a server that the agent runs needs HBA rules. On an external server, the migration role has its own
-    // CONNECT privilege.
+    // HBA rules are needed only if the agent runs the server itself. On an external server, the migration role gets
+    // access through its own CONNECT privilege.
     if shadow.hosting.own().is_some() {
         hba::open(shadow).await?;
     }

@@ -1,5 +1,5 @@
-//! The step `erase_tenant`: removes a deleted tenant from this server and from the backup stores that the order lists.
-//! It then verifies that nothing is left.
+//! The step `erase_tenant`: removes a deleted tenant from this server and from the given backup stores. It then
+//! verifies that nothing is left.
 
 use reeve_database::Error;
 use reeve_database::tenant::TenantSpec;

@@ -129,8 +129,9 @@ pub(super) async fn try_all(session: &mut PgConnection, context: &Context<'_>) -
 
 fn on_shared_server(server: &Server) -> Vec<String> {
     let mut all = ON_SHARED_SERVER.to_vec();
-    // Without this capability, the account cannot revoke the use of large objects and PL/pgSQL from `PUBLIC`, so the
-    // probe skips these two statements. That is safe, since neither feature reaches outside the database.
+    // Reeve's account needs this capability to stop `PUBLIC` from using large objects and PL/pgSQL. Without the
+    // capability, the probe skips these two statements. That is safe, since neither feature reaches outside the
+    // database.
     if server.capabilities().has(Capability::BuiltInPrivileges) {
         all.extend([CREATE_LARGE_OBJECT, USE_PLPGSQL]);
     }
@@ -147,8 +148,8 @@ async fn check_file_functions(session: &mut PgConnection) -> Result<(), Error> {
     }
 }
 
-/// The statements that PostgreSQL refuses to this session for lack of privilege. Tests check that the list is empty
-/// for a superuser. A statement that is refused even to a superuser would prove nothing about a tenant's privileges.
+/// Lists the statements that fail in this session for lack of privilege. Tests check that the list is empty for a
+/// superuser. A statement that fails even for a superuser would prove nothing about a tenant's privileges.
 #[cfg(feature = "mutants")]
 pub async fn refused_statements(session: &mut PgConnection, database: &str) -> Result<Vec<String>, Error> {
     let mut refused = Vec::new();

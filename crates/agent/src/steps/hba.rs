@@ -20,7 +20,7 @@ use crate::hosting::{Hosting, MAY_END};
 /// The maximum number of networks that the `ENDS_ALL` error lists.
 const NAMED_MAX: usize = 4;
 
-/// Writes the tenant's HBA rules, which admit its own logins over TLS from its allowlist.
+/// Writes the tenant's HBA rules. They let the tenant's logins connect over TLS from the addresses in its allowlist.
 pub(super) async fn open(context: &Context<'_>) -> StepResult {
     let tenant = context.tenant;
     let host = match context.hosting {
@@ -225,7 +225,7 @@ mod tests {
         ] {
             assert!(message.contains(part), "{part}: {message}");
         }
-        // The registry truncates longer messages, and the remedy is at the end.
+        // The registry would truncate a longer message, and cut off the advice at its end.
         assert!(message.len() <= 400, "{}", message.len());
     }
 }

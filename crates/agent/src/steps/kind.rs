@@ -34,9 +34,10 @@ pub struct StepSpec {
 pub enum Lock {
     /// Blocks the tenant's isolation checks, and other steps that need the tenant's lock.
     Tenant,
-    /// Blocks only steps of the same operation, so that a backup does not delay a rotation.
+    /// Blocks only steps of the same operation. For example, a backup does not delay a password rotation.
     Operation,
-    /// Locks the shadow database, which a drift check changes. A drift check only reads the tenant's database.
+    /// Locks the shadow database, in which a drift check builds the expected schema. The check needs no lock on the
+    /// tenant's database, because it only reads that database.
     Shadow,
 }
 
@@ -78,8 +79,8 @@ impl StepKind {
         kind.ok_or_else(|| unsupported(name))
     }
 
-    /// The steps and capabilities that this agent announces. The registry does not use any of these until the agent
-    /// has announced it.
+    /// The steps and capabilities that this agent announces to the registry. The registry uses them only after the
+    /// agent has announced them.
     pub fn announced() -> Vec<String> {
         let kinds = StepKind::all().filter(|kind| kind.goal.must_be_announced());
         let capabilities = [
@@ -112,7 +113,7 @@ impl StepKind {
         self.spec
     }
 
-    /// Which member may run the step. On an external server, only the acting agent runs steps, and that agent counts
+    /// Which member may run the step. For an external server, only one agent runs steps at a time. That agent counts
     /// as the primary.
     pub fn runs_on(self, hosting: &Hosting) -> RunsOn {
         hosting.own().map_or(RunsOn::Primary, |_| self.spec.runs_on)
@@ -206,8 +207,9 @@ fn spec_of(goal: Goal) -> Option<StepSpec> {
         Goal::EraseTenant => (Tenant, NoProgress, Primary, true, Unused),
         Goal::AdoptDatabase => (Tenant, Total, Primary, true, Read),
         Goal::PlanMove => (Operation, NoProgress, Primary, false, Unused),
-        // The tenant stays in use during these steps, which can take days if the switch is manual. They do not take
-        // the tenant's lock, so that its isolation checks can continue.
+        // These steps of an online move can take days if an operator has to approve the switch to the copy. The
+        // tenant stays in use meanwhile. The steps do not take the tenant's lock, so that isolation checks can
+        // continue.
         Goal::PublishChanges
         | Goal::UnpublishChanges
         | Goal::AdmitChanges

@@ -72,9 +72,9 @@ async fn list_invalid_indexes(maintenance: &Maintenance<'_>) -> StepResult {
     }))
 }
 
-/// Logs in as the migration role, and ends an earlier attempt's session. For a moment, the role is allowed to log in,
-/// and the isolation check would report that as a finding. So this function holds the tenant's lock, which blocks the
-/// check.
+/// Logs in as the migration role, and ends an earlier attempt's session. The role normally cannot log in, so this
+/// function enables it for a moment. The isolation check would report the enabled role, so the function holds the
+/// tenant's lock to block that check.
 async fn log_in(context: &Context<'_>) -> Result<PgConnection, Error> {
     let open = migrator::open_once(context.hosting.server(), &context.tenant.id);
     match context.tenant_lock {

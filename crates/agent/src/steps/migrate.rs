@@ -87,9 +87,8 @@ pub(super) async fn seed(context: &Context<'_>) -> StepResult {
     Ok(progress.outcome(proof))
 }
 
-/// Applies the pending versions. Returns `None` if the database must be recreated because of an earlier attempt. That
-/// attempt may have been interrupted while it ran a file without a transaction. Or it may have left the database at a
-/// version from which this attempt cannot continue.
+/// Applies the pending versions. Returns `None` if the database must be recreated. That is the case if an earlier
+/// attempt left a file half-applied, or left the database at a version from which this attempt cannot continue.
 async fn apply_versions(
     context: &Context<'_>,
     session: &mut PgConnection,
@@ -101,8 +100,9 @@ async fn apply_versions(
         return Ok(None);
     }
     let applied = ledger.versions(&channel.versions)?;
-    // Start over in two cases. A rollback may have lowered the target below what an earlier attempt applied.
-    // Or the channel has a template for a newer version, and a template loads only into an empty database.
+    // Start over if the database is past the target, which happens when a rollback lowers the target between
+    // attempts. Also start over if the channel has a template for a newer version, because a template loads only into
+    // an empty database.
     let highest = applied.highest() as usize;
     if highest > target || (channel.templates.is_some() && (1..target).contains(&highest)) {
         return Ok(None);
@@ -155,8 +155,8 @@ async fn apply_seeds(
     Ok(progress)
 }
 
-/// Applies seeds or repeatable files, which are written for the newest version. If the database is at an earlier
-/// version, skips each file that needs a later version.
+/// Applies seeds or repeatable files. These files are written for the newest schema version. If the database is at an
+/// older version, skips the files that cannot run on that version.
 pub(super) async fn apply_unversioned(
     runner: &mut Runner<'_>,
     ledger: &Ledger,

@@ -8,8 +8,10 @@ use tracing::warn;
 
 use crate::hosting::{Hosting, disable};
 
-/// Ends the session, disables the role, and returns `result`, the outcome of the session's work. Also disables the
-/// tenant's read-only logins if that work has given them a way to change data.
+/// Ends the session, disables the migration role, and passes on `result`, the outcome of the session's work.
+///
+/// The session's SQL may have given the tenant's read-only logins a way to change data. If so, this function also
+/// disables those logins.
 pub(super) async fn close<T>(
     hosting: &Hosting,
     tenant: &TenantId,

@@ -79,7 +79,7 @@ pub struct Context<'a> {
     pub attempt: Option<(&'a StepKey, u64)>,
     pub backups: Option<&'a backup::Services>,
     pub progress: &'a Progress,
-    /// The tenant's lock. A step that runs without this lock can take it here for a moment.
+    /// Lets a step take the tenant's lock briefly, if the step does not already hold it.
     pub tenant_lock: Option<&'a tenant_lock::TenantLock>,
 }
 
@@ -174,9 +174,9 @@ pub fn undo<'a>(goal: Goal, context: &'a Context<'_>) -> BoxFuture<'a, StepResul
         Goal::Maintain => Box::pin(maintain::undo(context)),
         Goal::PublishChanges => Box::pin(online::publish::undo(context)),
         Goal::FollowChanges => Box::pin(online::follow::undo(context)),
-        // These steps of an online move or import need no undo of their own. Undoing `load_database` drops the copy
-        // of the database, and its login. If the copy has already replaced the tenant's database, undoing
-        // `create_database` drops it.
+        // These steps of an online move or import need no undo of their own. The undo of `load_database` drops the
+        // copy of the database, and the copy's login. If the copy has already replaced the tenant's database, the
+        // undo of `create_database` drops the copy.
         Goal::PlanMove | Goal::AdmitChanges | Goal::ReceiveChanges | Goal::FinishCopy => {
             Box::pin(ready(Ok(Outcome::AlreadyTrue(Proof::of("the work has stopped")))))
         }

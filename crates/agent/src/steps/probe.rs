@@ -97,8 +97,8 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
     let is_privileged: bool = row.try_get(3)?;
     // The result has already been read, so an error in closing does not matter.
     let _ = session.close().await;
-    // If TLS ends at a proxy, PostgreSQL reports the session as unencrypted. That is acceptable, because the client
-    // always verifies TLS itself.
+    // If a proxy terminates TLS, PostgreSQL reports the session as unencrypted. That is acceptable, because the agent
+    // always verifies TLS when it connects.
     let lacks_tls = !ssl && context.hosting.server().sees_tls();
     if database != tenant.id.as_str() || lacks_tls || is_privileged {
         return Err(Error::permanent(
@@ -111,8 +111,9 @@ pub(super) async fn check_login(context: &Context<'_>) -> Result<String, Error> 
 
 pub(super) async fn neighbour(context: &Context<'_>) -> Result<Option<String>, Error> {
     let server = context.hosting.server();
-    // Find another tenant's database. On a shared server, the probe really tries to log in to that database. So on
-    // such a server, skip the shadow database and any database that is still being created.
+    // Find another tenant's database. On a shared server, the probe makes a full login attempt, which is conclusive
+    // only if the database exists and is fully set up. So on such a server, skip the drift check's short-lived shadow
+    // database, and any database that is still being created.
     let found: Option<String> = sqlx::query_scalar(server.fill(
         "SELECT datname::text FROM pg_database WHERE datname ~ '^t_[0-9a-f]{12}$' AND datname <> $1 \
          AND oid IN {our_databases} AND (NOT $2 OR datallowconn AND datacl IS NOT NULL AND datname <> $3) \

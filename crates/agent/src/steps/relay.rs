@@ -1,4 +1,4 @@
-//! Passes a client's sessions to PostgreSQL, as one role in one database only.
+//! Relays a client's sessions to PostgreSQL. The sessions are restricted to one role and one database.
 //!
 //! Over the Unix socket, PostgreSQL lets the agent's OS user log in as the superuser without a password. A client could
 //! exploit that by naming the superuser in its startup message. So the relay never forwards the client's startup
@@ -54,7 +54,7 @@ impl Relay {
         }
     }
 
-    /// A relay that connects only as a side database's temporary login. The login has the same name as the database.
+    /// A relay that connects only to the temporary database `name`, as the login role of the same name.
     pub(super) fn for_side_database(server: &Server, name: &str) -> Relay {
         Relay {
             server: server.clone(),

@@ -25,7 +25,7 @@ use crate::hosting::{Hosting, MAY_END, disable};
 /// How long open transactions get to finish when sessions must reconnect.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Whether the tenant has a `SECURITY DEFINER` function, which is a login's only way to create an object.
+/// Whether the tenant has a `SECURITY DEFINER` function. A login can create objects only through such a function.
 const HAS_DEFINER_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE prosecdef AND nspname NOT IN ('pg_catalog', '_reeve') AND prorettype <> 'event_trigger'::regtype)";
 /// Functions that change large objects. Drivers call them through PostgreSQL's fast-path interface, so the only way to
@@ -106,8 +106,8 @@ pub(super) async fn confirm_freeze(context: &Context<'_>) -> StepResult {
         set_connection_limit(hosting, tenant, 0).await?;
         end_earlier_sessions(hosting, tenant).await?;
     }
-    // End earlier transactions, because they may still be able to call `nextval`. PostgreSQL checks the privilege for
-    // that call only when a statement starts, or once in a transaction.
+    // End the transactions that were already open, because they may still be able to call `nextval`. PostgreSQL
+    // checks the privilege only when a statement starts, and in some cases only once per transaction.
     end_earlier(hosting, END_EARLIER_TRANSACTIONS, &[tenant.to_string()]).await?;
     let changes = freeze::changes(&mut session).await?;
     if !changes.is_empty() {
@@ -181,8 +181,8 @@ fn logins(tenant: &TenantId) -> [Ident; 2] {
     [RoleSuffix::A, RoleSuffix::B].map(|suffix| Ident::role(tenant, suffix))
 }
 
-/// Renames the database and keeps it. In each of the tenant's kept databases, also removes everything that depends on
-/// the tenant's roles, so that the roles can be dropped.
+/// Renames the tenant's database to an `_old_` name instead of dropping it. Then removes all dependencies on the
+/// tenant's roles from each of its `_old_` databases, so that the roles can be dropped.
 pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let Some(Input::RetireDatabase(order)) = context.input else {
@@ -218,8 +218,8 @@ pub(super) async fn retire(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(Proof::of(format!("the former database is kept as {}", kept.name()))))
 }
 
-/// In a kept database, reassigns all objects of `roles` to the role that owns the tenants' databases. Also revokes the
-/// privileges of `roles`.
+/// Reassigns the objects that `roles` own in `database`, and revokes the privileges of `roles`. The new owner is the
+/// role that owns the tenants' databases.
 async fn disown(server: &Server, database: &str, roles: &[String]) -> Result<(), Error> {
     let owner = quoted(server.owner_role());
     let mut statements: Vec<Statement> = Vec::new();

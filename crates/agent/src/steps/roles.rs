@@ -10,7 +10,8 @@ use reeve_proto::v1::step_order::Input;
 use super::{Context, deletion_marker};
 use crate::credentials::{CredentialSelector, CredentialSource};
 
-/// The step `create_roles`. It is the first step of a tenant's recovery, so it checks that the recovery may begin.
+/// The step `create_roles`. When a tenant is recovered, this step runs first. In that case, it also checks that the
+/// recovery may begin.
 pub(super) async fn check_and_create(context: &Context<'_>) -> StepResult {
     let Some(Input::CreateRoles(order)) = context.input else {
         return create(context).await;
@@ -70,8 +71,8 @@ pub(super) async fn drop(context: &Context<'_>) -> StepResult {
     })
 }
 
-/// Recreates a tenant's roles if an external server has lost them. The tenant can then be restored, moved back or
-/// deleted as if only its database had been lost.
+/// Recreates a tenant's roles if they have disappeared from an external server. The steps that restore, move back or
+/// delete the tenant can then run, even if its database is missing too.
 pub(crate) async fn recreate_if_lost(
     goal: Goal,
     undo: bool,

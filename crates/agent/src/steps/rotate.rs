@@ -1,7 +1,8 @@
 //! Rotates credentials: sets the next password on the inactive login, then retires the previous login.
 //!
-//! A session can lock its own role's catalog row indefinitely, which blocks `ALTER ROLE`. So the agent terminates the
-//! role's sessions. For the active login, it terminates only the sessions that are altering a role.
+//! A session can block `ALTER ROLE` indefinitely by locking the catalog row of its own role. So the agent terminates a
+//! role's sessions when it alters the role. For the active login, it terminates only the sessions that are altering a
+//! role themselves.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,8 +24,8 @@ use crate::hosting::{BLOCKED, Hosting};
 /// The maximum number of attempts to alter a role. Each attempt waits at most 1.5 s for the lock.
 const TRIES_MAX: u32 = 12;
 const LOCK_NOT_AVAILABLE: &str = "55P03";
-/// The SQLSTATE of "tuple concurrently updated". It means that the session that held the row's lock has changed the
-/// row.
+/// The SQLSTATE of "tuple concurrently updated". Another session changed the role's row while `ALTER ROLE` was waiting
+/// for the lock.
 const CHANGED_MEANWHILE: &str = "XX000";
 /// The SQLSTATEs of a wrong password, and of a role that may not log in.
 const LOGIN_REFUSED: [&str; 2] = ["28P01", NOT_ADMITTED];
@@ -45,7 +46,8 @@ pub(super) async fn prepare(context: &Context<'_>) -> StepResult {
         return Err(Error::permanent("BAD_ORDER", "cannot set a new password on the login that is in use"));
     }
     let role = Ident::role(&tenant.id, next.slot.ending());
-    // An interrupted attempt may have saved a verifier's checksum on disk, but not yet set the verifier on the role.
+    // The agent saves a verifier's checksum on disk before it sets the verifier on the role. An earlier attempt may
+    // have been interrupted in between, so also check that the two match.
     let was_set = can_log_in(hosting, &role).await?
         && has_saved_verifier(hosting, &role).await? != Some(false)
         && match hosting.as_tenant(&tenant.id, next.slot.ending(), &next.password).await {
@@ -138,7 +140,8 @@ async fn close(context: &Context<'_>, timeout: Option<Duration>) -> StepResult {
     }
     hosting.desired_logins().revoke(&tenant.id, slot.ending())?;
     let ended = disable(hosting, &role).await?;
-    // After a leak, this check comes last, so that the leaked login is disabled even if the new one does not work.
+    // If the old password has leaked, check the new password only after disabling the old login. The old login must
+    // be disabled even if the check fails.
     if let Some(in_use) = in_use.filter(|_| context.leaked) {
         ensure_password(hosting, tenant, in_use).await?;
     }

@@ -1,8 +1,8 @@
 //! The step `run_command`: lends the migration role to a command that runs on the client's machine.
 //!
 //! The command's sessions are tunnelled through the client's connection to the agent, so PostgreSQL needs no new HBA
-//! rule. The role's password is sent only over that connection. The new version is recorded last, after the grants
-//! have been verified and the isolation check has passed.
+//! rule. The role's password is sent only over that connection. The new schema version is recorded last, after the
+//! grants have been verified and the isolation check has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,8 @@ pub(super) async fn forward(context: &Context<'_>) -> StepResult {
         return Ok(Outcome::AlreadyTrue(proof(&channel, version, true, Vec::new())));
     }
     create_extensions(context, &order.extensions).await?;
-    // The template is a dump of the target version's schema, so it shows which extensions the command needs.
+    // The channel may have a template, a dump of the target version's schema. The template shows which extensions the
+    // command needs.
     let template = Vec::from_iter(channel.templates.as_ref().and_then(|templates| templates.at(target)));
     extensions::prepare(
         context.hosting.server(),
@@ -199,7 +200,8 @@ async fn grant(context: &Context<'_>, channel: &Channel) -> Result<(), Error> {
     migration_role::close(hosting, tenant, session, granted).await
 }
 
-/// Adds the versions up to `target` that the ledger lacks. Returns the database's version.
+/// Records all versions up to `target` as applied, and returns the database's version. With a `target` of 0, it only
+/// reads the version.
 async fn record(context: &Context<'_>, channel: &Channel, target: usize) -> Result<usize, Error> {
     let (hosting, tenant) = (context.hosting, &context.tenant.id);
     let mut session = migrator::open(hosting.server(), tenant).await?;

@@ -39,8 +39,9 @@ pub(super) async fn run(context: &Context<'_>) -> StepResult {
     Ok(Outcome::Done(proof))
 }
 
-/// The positive control: verifies that the tenant's password works. A blocked tenant passes too, because PostgreSQL
-/// accepts the password before it refuses the connection.
+/// Verifies that the tenant's password works, so that the refusals elsewhere are meaningful. This also succeeds for a
+/// tenant that is blocked from its own database, because PostgreSQL accepts the password before it refuses the
+/// connection.
 async fn check_login(context: &Context<'_>) -> Result<String, Error> {
     match probe::check_login(context).await {
         Err(error) if error.code() == BLOCKED => {

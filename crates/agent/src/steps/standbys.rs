@@ -3,8 +3,8 @@
 //! ```text
 //! commit ─► read the WAL's end ─► each streaming standby has replayed up to there, or is named in the result
 //! ```
-//! The wait does not cover cascading standbys, because the primary cannot see them. This module also ends no sessions
-//! on standbys. If a standby is a member of the group, its own agent terminates the sessions there.
+//! The wait does not cover cascading standbys, because the primary cannot see them. This module does not terminate a
+//! disabled login's sessions on standbys. If a standby is a member of the group, its own agent does that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,8 +51,8 @@ struct Standby {
 /// Waits until every streaming standby has replayed all commits so far, and returns lines for the step's proof. Without
 /// a `timeout`, checks only once.
 ///
-/// It does not wait for standbys that are disconnected or intentionally delayed, but the lines name them. For a member
-/// of the group, it waits at most `MEMBER_TIMEOUT`.
+/// Does not wait for standbys that are disconnected or intentionally delayed, but lists them in the result. Waits at
+/// most `MEMBER_TIMEOUT` for a member of the group.
 ///
 /// `former` is a disabled login that may still have sessions on a standby.
 pub(super) async fn wait_for_replay(

@@ -11,7 +11,7 @@ pub struct TenantLock {
     pub(crate) mutex: tokio::sync::Mutex<()>,
     /// When a step last ended.
     pub(crate) ended: Mutex<Instant>,
-    /// True while the lock's holder only reads. The tenant then has no change in progress.
+    /// True while the lock's holder is only reading, and not changing the tenant.
     read_only: AtomicBool,
 }
 

@@ -1,4 +1,5 @@
-//! Opens a backup's store and key. The registry gives the credentials only to an agent whose current step needs them.
+//! Opens a backup's store, and decrypts the backup's key. The registry gives the store's credentials only to an agent
+//! whose current step needs them.
 
 use std::time::Duration;
 

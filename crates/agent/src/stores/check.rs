@@ -1,5 +1,5 @@
-//! Tests whether this member can use a backup store. The test makes the same requests that backups and pgBackRest will
-//! make.
+//! Tests whether this member of a group can use a backup store. The test makes the same requests that backups and
+//! pgBackRest will make.
 //!
 //! ```text
 //! check-ID-MEMBER/             Reeve's test objects, deleted at once
@@ -93,7 +93,8 @@ impl Check {
         }
     }
 
-    /// Checks that the store's existing backups are accessible, as they must be after a change of its keys or endpoint.
+    /// Checks that the store's existing backups are accessible. This matters when the store's access keys or endpoint
+    /// have changed.
     async fn test_backups(&self, store: &Store) -> Result<(), String> {
         if let Some(folder) = store.folder().map(|folder| folder.join("tenants")).filter(|f| f.exists()) {
             let writable = rustix::fs::access(&folder, Access::WRITE_OK | Access::EXEC_OK);
@@ -107,8 +108,9 @@ impl Check {
         read_key(store, first).await.map(drop).map_err(why)
     }
 
-    /// Whether this check's marker also appears in `original`, the store whose backups are to be copied to the tested
-    /// store. If it does, both stores are the same place. Returns false if `original` cannot be read.
+    /// Whether this check's marker also appears in `original`. The tested store is meant to hold a copy of the backups
+    /// in `original`. If the marker appears in both stores, they point to the same location. Returns false if
+    /// `original` cannot be read.
     async fn shows_in(&self, original: &StoreAccess) -> bool {
         let reading = async { store::open(original)?.read(&self.marker()).await };
         matches!(timeout(ORIGINAL_TIMEOUT, reading).await, Ok(Ok(Some(_))))

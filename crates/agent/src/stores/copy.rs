@@ -19,9 +19,10 @@ use tracing::warn;
 use super::access;
 use crate::hosting::Hosting;
 
-/// After this long, a round does not start copying another backup. Progress is reported only when a round ends.
+/// A round stops starting new backup copies after this long, because progress is reported only when the round ends.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// How often the agent asks the registry what to copy. For each request, the registry reads the group's entire catalog.
+/// The agent asks the registry what to copy at most this often. Each request makes the registry read the group's entire
+/// catalog.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 /// The interval between rounds while there is nothing new.
 const IDLE_EVERY: Duration = Duration::from_secs(300);

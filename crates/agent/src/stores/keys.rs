@@ -1,7 +1,7 @@
 //! Writes the current key ring to a store, and uses the ring to re-encrypt each tenant's backup key in that store.
 //!
-//! The registry does the encryption, so the agent sees no key. Every object is replaced in one write and does not
-//! depend on the others, so the work can safely be interrupted at any point.
+//! The registry does the encryption, so the agent never sees an unencrypted key. Each object in the store is replaced
+//! in one write, and does not depend on the other objects. So the work can safely be interrupted at any point.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Asks the registry which stores to test and what to copy to a second store, and reports the results.
+//! Tests backup stores and copies backups to a second store, as the registry orders. Reports the results to the
+//! registry.
 
 pub(crate) mod access;
 mod check;

@@ -1,4 +1,4 @@
-//! Applies each tenant's limits on the primary, after each sample.
+//! Enforces each tenant's connection limit and size quota. This runs on the primary, after each load sample.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub(super) async fn run(
 ) {
     let hosting = executor.hosting.clone();
     let mut blocked: BTreeMap<TenantId, Instant> = BTreeMap::new();
-    // A quota's triggers stay in a database after the block is lifted. This map holds the time at which to look for
-    // them in each database, or `None` if they are known to be gone.
+    // The triggers that enforce a quota stay in a database after it is allowed to grow again. For each database, this
+    // map holds the time at which to look for such leftover triggers. `None` means that they are known to be gone.
     let mut leftovers: BTreeMap<TenantId, Option<Instant>> = BTreeMap::new();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();

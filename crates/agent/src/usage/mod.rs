@@ -6,7 +6,7 @@
 //!                          ├─► history              │
 //!                          └─► limits, moves ◄────┘
 //! ```
-//! Measuring uses a few queries in the database `postgres`, and connects to no tenant's database.
+//! The sampler runs a few queries in the database `postgres`. It never connects to a tenant's database.
 
 mod activity;
 mod history;
@@ -101,8 +101,8 @@ async fn sample(
             Ok(()) = orders.changed() => ticks.reset(),
         }
         let wanted = orders.borrow_and_update().clone().unwrap_or_default();
-        // If an external server has several agents, only the acting agent measures it. A spare agent publishes an
-        // empty sample.
+        // An external server may have several agents, but only one is active and measures the server. The spare
+        // agents publish empty samples.
         if disks.is_none() && !hosting.is_ready() {
             publish.send_replace(Arc::default());
             continue;

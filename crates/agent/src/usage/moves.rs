@@ -1,7 +1,7 @@
 //! Limits how much WAL the replication slot of a move retains, and cleans up after abandoned moves.
 //!
-//! This work cannot be part of a step, because the move's source group is not always running a step. The source runs
-//! none while the target loads the copy, or after a registry restore or a failover.
+//! This work runs in the background, because the move's source group is not always running a step. For example, no
+//! step runs there while the target loads the copy, or after a registry restore or a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -42,7 +42,8 @@ impl OpenMoves {
         OpenMoves { asked, names: ids.map(|id| format!("{PREFIX}{}", id.digits())).collect() }
     }
 
-    /// Whether this name belongs to an open move. A move's additional slots have a suffix.
+    /// Whether this name belongs to an unfinished move. Only the prefix is compared, because a move's additional slots
+    /// append a suffix to the move's name.
     fn includes(&self, name: &str) -> bool {
         self.names.iter().any(|open| name.starts_with(open))
     }
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_dropped_if_on_a_standby_or_over_its_limit_or_short_of_disk_space() {
+    fn a_slot_is_dropped_on_a_standby_or_when_it_retains_too_much_wal() {
         // Sizes are in MiB. The disk counts as low when less than 1,000 MiB is free.
         for (is_on_standby, retained, limit, free, expected) in [
             (false, 100, Some(4_096), Some(5_000), None),

@@ -22,8 +22,8 @@ use crate::hosting::Hosting;
 /// The most statements to keep for each tenant.
 const KEPT_MAX: usize = 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// The maximum number of statements that may wait to be logged. They wait because redacting a statement needs the
-/// object names from its database.
+/// The maximum number of statements that may wait to be logged. Logging can be slow, because the agent may have to
+/// read a database's object names before it can redact a statement.
 const QUEUE_MAX: usize = 4_096;
 const NAMES_EVERY: Duration = Duration::from_secs(60);
 const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,7 +64,8 @@ impl SlowLog {
         let mut tracker = Tracker::default();
         loop {
             let threshold_ms = orders.borrow().as_ref().map_or(0, |orders| orders.slow_statement_ms);
-            // A spare agent does not sample, because it would log the same statements as the acting agent.
+            // If an external server has several agents, only the active agent samples. The spare agents would log the
+            // same statements again.
             let is_on = threshold_ms > 0 && (hosting.own().is_some() || hosting.is_ready());
             let sampled = match is_on {
                 true => match timeout(QUERY_TIMEOUT, slow::sample(hosting.server(), threshold_ms)).await {

@@ -1,4 +1,5 @@
-//! An admin connection is reused only after success, and an abandoned statement stops running.
+//! Tests the agent's pool of admin connections. A connection is reused only if its last statement succeeded. A
+//! statement stops running when its caller abandons it.
 
 use std::time::Duration;
 
@@ -61,7 +62,7 @@ async fn a_session_is_reset_after_success_and_closed_after_failure() {
     // A session with a failed transaction is closed.
     host.server().in_one_transaction("postgres", &script("SELECT 1 / 0")).await.unwrap_err();
     ends(host, first).await;
-    // A session in a database that may be dropped is closed too.
+    // The pool also closes a session in a database that might be dropped later.
     host.server().in_one_transaction("template1", &script("SELECT 1")).await.unwrap();
     let inside = "SELECT pid FROM pg_stat_activity WHERE datname = 'template1' AND usename = 'ctl_agent'";
     let inside: Option<i32> = sqlx::query_scalar(inside).fetch_optional(host.server()).await.unwrap();

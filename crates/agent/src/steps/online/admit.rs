@@ -22,8 +22,8 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     ))))
 }
 
-/// Creates the login for an import, whose client connects through the agent. If the copy already records a WAL
-/// position, that position is kept.
+/// Creates the same login for an import. The importing client connects through the agent. `start_lsn` is ignored if
+/// the copy has already stored a WAL position.
 pub(crate) async fn create_login(
     context: &Context<'_>,
     database: &str,

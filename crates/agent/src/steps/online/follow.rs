@@ -1,8 +1,9 @@
 //! The step `follow_changes`, which runs on the source of an online move. It applies the tenant's changes to the copy
-//! on the target. When the registry allows the switch, it closes the source database and applies the last changes.
+//! on the target. When the registry allows the switch to the copy, the step closes the source database to the tenant
+//! and applies the last changes.
 //!
 //! An attempt that is cancelled may leave the source closed. The next attempt or the undo reopens the source. Each
-//! attempt first asks the registry whether it is still the current attempt. Otherwise an order that arrives late could
+//! attempt first checks with the registry that it has not been superseded. Without that check, a delayed attempt could
 //! reopen the source after the switch.
 
 use std::convert::Infallible;
@@ -87,8 +88,8 @@ async fn follow_target(
     loop {
         switch.reopen().await?;
         switch.hold(false).await?;
-        // Disable the migration role, because on a shared server it has its own CONNECT privilege. This is safe,
-        // since no migration runs during a move.
+        // On a shared server, the migration role has its own CONNECT privilege, so closing the source would not keep
+        // it out. Disable the role instead. This is safe, since no migration runs during a move.
         migrator::disable(server, tenant).await?;
         let password = password::read(context, &order.name)?;
         let (target, options) = reach(context, registry, tls, &password).await?;

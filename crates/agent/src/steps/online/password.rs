@@ -1,5 +1,5 @@
-//! Stores the password of a move's temporary login. Only the source's agent has the password. The registry gets just
-//! the SCRAM verifier.
+//! Stores the password of the temporary login that an online move uses. Only the agent on the source server has the
+//! password. The registry gets just the SCRAM verifier.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::steps::Context;
 
-/// A folder in the agent's `data_dir`. It has one file for each move, named after the move's slot.
+/// A folder in the agent's `data_dir`. It has one file for each move, named after the move's replication slot.
 pub(crate) const FOLDER: &str = "moves";
 
 /// Creates and saves a password. If an earlier attempt has saved a password, returns that password instead.

@@ -1,5 +1,5 @@
-//! The step `plan_move`: finds out whether the target can load the database, and whether the move can be online.
-//! It changes nothing.
+//! The step `plan_move`: checks whether the target server can load the database, and whether an online move is
+//! possible. The step changes nothing.
 
 use std::io;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     if let Some(external) = context.hosting.external() {
         external.admission().check_movable(&context.tenant.id).await?;
     }
-    // The move's slot and publication have no name yet.
+    // Pass an empty name, because the move has no replication slot or publication yet.
     let source = Source::of_tenant(context.hosting.server(), &context.tenant.id, "");
     loadable::check(&source, order).await?;
     if order.offline {

@@ -1,4 +1,4 @@
-//! The steps `publish_changes` and `unpublish_changes`, which run on the source.
+//! The steps `publish_changes` and `unpublish_changes`, which run on the source server of an online move.
 
 use reeve_database::backup::bad_order;
 use reeve_database::online::publication::{self, TABLE_LOCKED};
@@ -28,8 +28,9 @@ pub(crate) async fn forward(context: &Context<'_>) -> StepResult {
     }))
 }
 
-/// Undoes the step without waiting for a tenant's long transaction. If such a transaction has locked a table, the
-/// table's replica identity is restored in the background after the move has ended.
+/// Drops the replication slot and the publication, and restores the tables' replica identities. Does not wait for a
+/// table that a long transaction has locked. That table's replica identity is restored in the background after the
+/// move has ended.
 pub(crate) async fn undo(context: &Context<'_>) -> StepResult {
     match unpublish(context).await {
         Err(error) if error.code() == TABLE_LOCKED => {

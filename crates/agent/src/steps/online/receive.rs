@@ -1,4 +1,5 @@
-//! The step `receive_changes`: lets an import's client write to the side database, until the copy is complete.
+//! The step `receive_changes`: lets `reeve tenant import --follow` (the client) write the source's changes to the
+//! imported copy of the database, until that copy is complete.
 //!
 //! The client's sessions are tunnelled through its connection to the agent, so PostgreSQL needs no new HBA rule. After
 //! a failure, the client's replication slot is dropped, so the import cannot resume. Every error is therefore

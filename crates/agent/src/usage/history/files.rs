@@ -1,4 +1,4 @@
-//! Stores the load history in one file for each interval, so that a save usually writes only the current interval's
+//! Stores the load history on disk. Each five-minute interval has its own file, so that a save usually writes only one
 //! file.
 //!
 //! `NUMBER.samples` holds a format byte, a CRC-32C of the rest, and the points as MessagePack.
@@ -15,7 +15,7 @@ const FORMAT: u8 = 1;
 const SUFFIX: &str = ".samples";
 
 /// Reads all files. If a file is unreadable, its five minutes of samples are lost, and the next save deletes the file.
-/// The file must go, because the agent would be unable to remove an erased tenant's samples from it.
+/// Keeping the file is not safe: if a tenant were erased later, its samples could not be removed from the file.
 pub(super) fn load(folder: &Path) -> Ring {
     let (mut ring, mut unreadable) = (Ring::default(), 0);
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

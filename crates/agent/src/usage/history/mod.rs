@@ -1,4 +1,5 @@
-//! Keeps the last 24 hours of samples, saves them across restarts, and answers the registry's questions about them.
+//! Keeps the load samples of the last 24 hours, and answers the registry's queries about them. The samples are saved
+//! to disk, so they survive a restart.
 
 mod files;
 mod ring;
@@ -68,8 +69,8 @@ impl History {
         answer
     }
 
-    /// The tenants that have points, but no database in this sample. The agent asks the registry which of these
-    /// tenants have been deleted.
+    /// The tenants that appear in the history, but have no database in this sample. The agent asks the registry which
+    /// of these tenants have been deleted.
     pub(super) fn absent(&self, sample: &Sample) -> Vec<String> {
         let ring = self.ring.lock();
         let absent = ring.tenants().filter(|id| !sample.databases.contains_key(*id));

@@ -22,8 +22,8 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Adds a sample. A rate needs two samples of the same database, so a database gets no point of its own unless it
-    /// is also in the previous sample, `before`.
+    /// Adds a sample. Rates are computed from two consecutive samples. So a tenant's series gets a point only if its
+    /// database is also in the previous sample, `before`.
     pub(super) fn record(
         &mut self,
         at: Stamp,
@@ -180,7 +180,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_keeps_the_points_in_order() {
+    fn points_stay_in_order_when_the_clock_is_set_back() {
         let (mut ring, sample) = (Ring::default(), sample(1));
         for interval in [5, 3, 5, 4] {
             ring.record(at(interval), &sample, &sample, true, None);

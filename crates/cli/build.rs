@@ -6,8 +6,8 @@ use std::process::Command;
 fn main() {
     println!("cargo::rerun-if-env-changed=REEVE_COMMIT");
     println!("cargo::rerun-if-changed=src");
-    // Only a release build watches git for new commits. A development build keeps showing the commit at which it was
-    // compiled, so that committing does not force a rebuild.
+    // Rerun this script after each commit only for a release build. Otherwise every commit would force a rebuild
+    // during development. A development build may therefore show an older commit.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release")
         && let Some(log) = git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"])
     {

@@ -24,8 +24,8 @@ fn parse(status: &str, field: &str) -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// Returns the value of the first series of the metric `name` that matches `label`, or 0 if no series matches. `label`
-/// is compared with the values of a series' labels, not with their names.
+/// Finds the first series of the metric `name` in which some label has the value `label`. Returns the value of that
+/// series, or 0 if there is no such series.
 pub fn metric(page: &str, name: &str, label: &str) -> f64 {
     let quoted = format!("\"{label}\"");
     let mut lines = page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));

@@ -156,7 +156,8 @@ pub struct Row {
     pub ratio: Option<f64>,
     /// The lowest and the highest ratio of any round.
     pub ratio_range: Option<[f64; 2]>,
-    /// The CPU time of all nodes per call in microseconds, for Reeve and for the peer.
+    /// The microseconds of CPU time per call, summed over all nodes. The first value is Reeve's, and the second is the
+    /// peer's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_us: Option<[f64; 2]>,
     pub unit: Unit,

@@ -3,7 +3,7 @@
 //! ```text
 //! dir/ca/     root.crt root.key        a copy of the root CA: move this folder off the machine
 //! dir/admin/  admin.crt admin.key root.crt
-//! dir/        root.key                 the key provider's file, the same on each node
+//! dir/        root.key                 the key that encrypts the registry's secrets, the same on each node
 //! dir/n1/     registry.toml node.crt node.key.pem root.crt data/bootstrap.json
 //! ```
 //! The first node reads bootstrap.json once, encrypts the secrets from that file, and then deletes the file.
@@ -55,7 +55,7 @@ pub struct NewCluster {
     pub admin: IdentityFiles,
     /// The root CA's private key, which should be kept offline.
     pub root_key: PathBuf,
-    /// The key provider's file, which must be copied to each further node.
+    /// The file with the key that encrypts the registry's secrets. It must be copied to each further node.
     pub provider_key: PathBuf,
 }
 
@@ -104,8 +104,8 @@ struct Bootstrap<'a> {
 }
 
 impl Bootstrap<'_> {
-    /// Computes the checksum in the same way as the registry. It covers the fields, then the name and display name of
-    /// every region. A NUL byte follows each value.
+    /// Computes the checksum in the same way as the registry. The checksum covers the fields listed below, and then
+    /// the name and display name of every region. A NUL byte follows each value.
     fn sum(&self) -> u32 {
         let node = self.node_id.to_string();
         let fields = [

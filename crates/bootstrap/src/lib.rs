@@ -1,6 +1,6 @@
 //! Writes the files that a new cluster or registry node starts from: CAs, keys, certificates and configuration.
 //!
-//! This crate is used by `reeve cluster init`, `add-node` and `snapshot restore`, and by the local fleet.
+//! This crate is used by `reeve cluster init`, `add-node` and `snapshot restore`, and by the `reeve-local` crate.
 
 pub mod files;
 mod init;

@@ -138,8 +138,8 @@ enum TopCommand {
     Version,
 }
 
-/// The nouns that call a registry. They take `--nodes ADDRESSES`. That flag cannot be global, because `dev` has its
-/// own `--nodes COUNT`.
+/// The top-level commands that call a registry and therefore take `--nodes ADDRESSES`. That flag cannot be global,
+/// because `reeve dev` has its own `--nodes COUNT`.
 const NOUNS_WITH_NODES: &[&str] = &[
     "status",
     "key",
@@ -225,7 +225,8 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match &result {
         Ok(()) => session.renew().await.unwrap_or_else(|warning| session.say(&warning)),
         Err(failure) if matches!(failure.exit, Exit::Unavailable | Exit::Interrupted) => {}
-        // Ignore a failure to renew the user's certificate, so that only the command's error is shown.
+        // Renew the user's certificate even though the command failed. Ignore a renewal error, so that only the
+        // command's error is shown.
         Err(_) => drop(session.renew().await),
     }
     match result {

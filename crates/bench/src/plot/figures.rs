@@ -1,4 +1,4 @@
-//! Selects the rows and series that each plot shows.
+//! Builds the chart for each plot from the rows of a benchmark's summary.
 
 use anyhow::{Result, ensure};
 use plotters::style::RGBColor;
@@ -100,7 +100,7 @@ pub(super) fn open_loop_latency(seen: &StoredResults) -> Result<Chart> {
     })
 }
 
-/// The cumulative distribution of the write gaps.
+/// The cumulative distribution of the time without an acknowledged write after each kill of the leader.
 pub(super) fn leader_kills(seen: &StoredResults) -> Result<Chart> {
     const KEY: &str = "leader_kill_gap_p50_s";
     let trials = seen.rounds(KEY)?;

@@ -1,4 +1,5 @@
-//! Draws the plots of a stored run as SVG. A plot is left out if it needs a row that the run's summary lacks.
+//! Draws the stored results of a benchmark run as SVG plots. A plot is left out if its data is missing from the
+//! results.
 
 mod chart;
 mod figures;

@@ -14,7 +14,8 @@ pub struct StoredResults {
     rounds: BTreeMap<String, Rounds>,
 }
 
-/// A row of the summary, with only the fields that the plots need.
+/// A row of the summary, with only the fields that the plots need. `ours` is Reeve's value. `peer` is the value of the
+/// baseline, such as etcd.
 #[derive(Debug, Deserialize)]
 pub(super) struct StoredRow {
     pub ours: f64,
@@ -32,7 +33,7 @@ pub(super) struct RunSettings {
     rounds: Option<usize>,
     seconds: Option<u64>,
     kills: Option<usize>,
-    /// The calls per second of Reeve and of the peer in an open-loop measurement.
+    /// For a measurement at a fixed rate, the calls per second of Reeve and of the peer.
     pub rates: Option<[u32; 2]>,
 }
 

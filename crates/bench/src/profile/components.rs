@@ -1,12 +1,12 @@
 //! Attributes each perf sample to a component. A sample goes to the component of its innermost known stack frame.
 //!
 //! Time in general-purpose code (`core`, `std`, collections, futures) is attributed to the caller. Memory copies,
-//! allocation and the kernel are exceptions. They are components of their own, because their cost is reduced in the
-//! same way regardless of the caller.
+//! allocation and the kernel are exceptions. They are separate components, because the way to optimize them does not
+//! depend on the caller.
 
 use super::fold::of_kernel;
 
-/// The component of a stack without any known frame.
+/// The component that a sample is attributed to if its stack has no known frame.
 pub(super) const ELSEWHERE: &str = "other";
 
 /// Each component with its crates and modules.

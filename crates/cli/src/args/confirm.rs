@@ -12,13 +12,13 @@ use crate::output::printable_lines;
 pub struct Confirmation<'a> {
     /// What must be typed.
     pub expected: &'a str,
-    /// The error if the user does not confirm: "cho-ray was not deleted".
+    /// The error message if the user does not confirm, such as "cho-ray was not deleted".
     pub stays: String,
-    /// Shown before the prompt: "this destroys all data of cho-ray".
+    /// The text before the prompt, such as "this destroys all data of cho-ray".
     pub warning: String,
 }
 
-/// The value of `--confirm`, or else the name that the user types. A dry run needs no confirmation.
+/// Returns the value of `--confirm`. Without that flag, prompts the user to type the name. A dry run does not prompt.
 pub fn confirmed(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<String, Failure> {
     match given {
         Some(given) => Ok(given),

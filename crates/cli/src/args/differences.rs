@@ -1,4 +1,4 @@
-//! The flags that let a command continue even if the database that it loaded differs from the source.
+//! Flags for commands that copy a database. They let the command continue even if the copy differs from the source.
 
 use clap::Args;
 
@@ -15,8 +15,8 @@ pub struct DifferencesArgs {
 }
 
 impl DifferencesArgs {
-    /// The value for a request's `accept_differences`. Either flag sets it, because a node older than 0.4 reads only
-    /// that field.
+    /// The value for a request's `accept_differences` field. `--accept-row-differences` also sets this field, because
+    /// a registry node older than release 0.4 does not know the separate field for rows.
     pub fn accepts_any(self) -> bool {
         self.accept_differences || self.accept_row_differences
     }

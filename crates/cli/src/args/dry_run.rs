@@ -50,7 +50,8 @@ impl DryRunArgs {
         }
     }
 
-    /// Passes a started operation to `wait::answer`. In a dry run, prints the planned steps instead.
+    /// Prints a started operation, or waits for it, according to the flags in `wait`. In a dry run, prints the planned
+    /// steps instead.
     pub async fn answer(
         self,
         session: &Session,
@@ -86,12 +87,12 @@ fn show(session: &Session, would: String, page: Page, result: impl Serialize) ->
     session.print(&DryRunResult { dry_run: true, would, result, page })
 }
 
-/// Converts the operation that a dry run planned. Omits the id and creation time, because the operation was never
-/// stored. Also omits the id of a backup that the operation would have taken.
+/// Prepares the operation that a dry run planned for printing. Omits the id and creation time, because the operation
+/// was never stored. If the operation would take a new backup, also omits that backup's id.
 pub fn unborn(mut operation: v1::Operation) -> Operation {
     use v1::operation::Kind::{Drill, Verify};
-    // A planned restore has a `data_time` only if it reads an existing backup. A point-in-time restore takes a new
-    // backup instead.
+    // `data_time` distinguishes two kinds of restore. It is set if the restore reads an existing backup. It is not
+    // set for a point-in-time restore, whose `backup_id` names a backup that does not exist yet.
     let takes_backup = operation.steps.iter().any(|step| step.name == "take_backup");
     let is_check = matches!(operation.kind(), Verify | Drill) && !takes_backup;
     let reads_existing_backup = operation.data_time.is_some() || is_check;

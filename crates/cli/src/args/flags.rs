@@ -1,4 +1,4 @@
-//! Normalises argument values, and makes errors name the flag instead of the API field.
+//! Normalises argument values, and rewrites the registry's errors so that they mention flags instead of API fields.
 
 use std::any::TypeId;
 use std::convert::Infallible;
@@ -64,7 +64,8 @@ const ARGUMENTS: [(&str, &[&str]); 26] = [
     ("to_group", &["to"]),
 ];
 
-/// Makes a command and its subcommands ignore case in names and choices. Also trims the spaces around list items.
+/// Makes a command and its subcommands ignore case in names, and in flags with a fixed set of values. Also trims the
+/// spaces around list items.
 pub fn forgiving(command: Command) -> Command {
     let has_lower_case_name = LOWER_CASE_NAME.contains(&command.get_name());
     let command = command.mut_args(|arg| {

@@ -1,5 +1,5 @@
 //! Handles commands and flags that users know from other tools but that `reeve` does not have. The parser either
-//! corrects the word or names the right command in the error.
+//! corrects such a word or suggests the right command in the error. A command has the form `reeve NOUN VERB`.
 //!
 //! The parser corrects a word only if clap has rejected it. So it never changes a flag's value or the words after `--`.
 
@@ -32,7 +32,8 @@ const CONNECT: &str = "use 'reeve psql TENANT'; 'reeve url TENANT' prints a conn
 const MIGRATE: &str = "use 'reeve rollout start' for many tenants, or 'reeve tenant migrate TENANT' for one";
 const EXPORT: &str = "use 'reeve tenant export TENANT'";
 
-/// Each entry has a command (empty at the top level), the words that users guess after that command, and the tip.
+/// Each entry has a command (empty at the top level), the unknown words that users may type after that command, and
+/// the tip to show for those words.
 const TIPS: &[(&str, &[&str], &str)] = &[
     ("", &["logs", "log", "events", "tail"], LOGS),
     ("", &["ls", "list", "get", "ps", "apps", "databases", "db"], "use 'reeve tenant ls'"),
@@ -173,7 +174,7 @@ fn correction(path: &str, command: &Command, word: &str, next: Option<&str>) -> 
     Some(vec![verb.get_name().to_owned()])
 }
 
-/// The noun below `command` whose plural is `word`.
+/// Finds the subcommand whose name is the singular of `word`, such as `tenant` for `tenants`.
 fn singular<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
     let name = match word.strip_suffix("ies") {
         Some(stem) => format!("{stem}y"),
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_means_set() {
+    fn the_verb_edit_is_corrected_to_set() {
         for noun in ["cdc", "webhook"] {
             let help = error(&format!("{noun} edit --help")).to_string();
             assert!(help.contains(&format!("Usage: reeve {noun} set")), "{help}");

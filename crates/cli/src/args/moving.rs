@@ -1,4 +1,5 @@
-//! `--offline`, `--switch`, `--max-pause` and `--transaction-wait`: how a move or an import switches to its copy.
+//! The flags `--offline`, `--switch`, `--max-pause` and `--transaction-wait`. A move or an import copies a tenant's
+//! database and then switches the tenant to the copy. These flags control that switch.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -68,7 +69,8 @@ pub struct MoveArgs {
 }
 
 impl MoveArgs {
-    /// `None` if no flag was given, so that the request is the same as one from an earlier release of this program.
+    /// Converts the flags for an API request. Returns `None` if all flags have their defaults, so that the request is
+    /// the same as in releases without these flags.
     pub fn wire(self) -> Option<v1::MoveOptions> {
         let options = v1::MoveOptions {
             offline: self.offline,

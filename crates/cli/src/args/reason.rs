@@ -1,4 +1,5 @@
-//! Adds `--reason` to commands that destroy or read data and have no reason field in their API request.
+//! Adds `--reason` to commands that destroy or read data. A command whose API request has its own reason field defines
+//! the flag itself.
 
 use clap::{Arg, ArgMatches, Command};
 
@@ -6,7 +7,8 @@ use crate::verbs;
 
 const ID: &str = "reason";
 
-/// Adds the flag to each verb that has `needs_reason` in `verbs::VERBS`. `path` names `command`, as in `tenant delete`.
+/// Adds the flag to each subcommand that has `needs_reason` in `verbs::VERBS`. `path` is the full name of `command`,
+/// such as `tenant delete`.
 pub fn add(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());
@@ -19,7 +21,8 @@ pub fn add(command: Command, path: &str) -> Command {
     command.arg(Arg::new(ID).long(ID).value_name("TEXT").help(help).help_heading(None))
 }
 
-/// The value of `--reason`. `None` if the flag was not given, or if the verb did not get the flag from `add`.
+/// The value of `--reason`. `None` if the user did not pass the flag, or if [`add`] did not add the flag to this
+/// command.
 pub fn given(verb: &str, matches: &ArgMatches) -> Option<String> {
     let levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
     let last = levels.last().filter(|_| needs_reason(verb))?;

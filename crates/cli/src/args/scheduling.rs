@@ -44,7 +44,8 @@ impl SchedulingArgs {
         SchedulingArgs { queue: true, order: PriorityArgs { priority: Priority::Normal } }
     }
 
-    /// `None` if no flag was given, so that the request is the same as one from an earlier release of this program.
+    /// Converts the flags for an API request. Returns `None` if both flags have their defaults, so that the request is
+    /// the same as in releases without these flags.
     pub fn wire(self) -> Option<v1::Turn> {
         let priority = match self.order.priority {
             Priority::Urgent => operation::Priority::Urgent,

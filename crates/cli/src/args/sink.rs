@@ -1,5 +1,5 @@
-//! The flags with credentials for the receiver of a webhook or a change stream. Secrets come from files, so that they stay
-//! out of the shell's history.
+//! Flags for the credentials that Reeve uses to connect to the receiver of a webhook or a change stream. Secrets are
+//! read from files, so that they stay out of the shell's history.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Parses a flag's size, such as `500MB`.
+//! Parses a size on the command line, such as `500MB`.
 
 /// Parses a size into bytes. The size must be above zero and have a unit. Units are multiples of 1024, as in
 /// PostgreSQL.

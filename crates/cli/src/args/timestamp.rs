@@ -37,8 +37,8 @@ impl TimeArg {
         }
     }
 
-    /// The instant, and a message that explains how the text was interpreted. Returns `None` if the text is `latest`
-    /// and the restore window is empty.
+    /// Returns the instant, and a message that explains how the text was interpreted. `latest` means the end of
+    /// `window`, which holds the times that can be restored. If `window` is empty, `latest` gives `None`.
     pub fn resolve(&self, window: &RestoreWindow) -> Option<(Timestamp, String)> {
         let time = self.fixed().or_else(|| {
             let end = window.ranges.last()?.end_time?;

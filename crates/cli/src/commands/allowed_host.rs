@@ -1,4 +1,4 @@
-//! `reeve allowed-host`: manages the hosts that webhooks and the sinks of change streams may use.
+//! `reeve allowed-host`: manages the list of hosts to which webhooks and change streams may send data.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;

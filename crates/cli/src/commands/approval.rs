@@ -1,4 +1,5 @@
-//! `reeve approval`: lists, approves and rejects requests for which a policy requires a second person's approval.
+//! `reeve approval`: lists, approves and rejects requests that need a second person's approval. Policies decide which
+//! requests need an approval.
 
 use clap::{Args, Subcommand};
 use reeve_client::v1;

@@ -120,8 +120,8 @@ async fn list(request: v1::ListAlertsRequest, session: &Session) -> Result<Alert
         api.alerts().list_alerts(session.ask(request)).await
     })
     .await?;
-    // A registry that runs release 0.2 ignores the filters. Such a registry also leaves `message` empty, so check for
-    // that.
+    // A registry that runs release 0.2 silently ignores the filters. It can be recognized by its alerts, whose
+    // `message` is always empty.
     if is_filtered && listed.alerts.iter().any(|alert| alert.message.is_empty()) {
         return Err(Failure::too_old("the alerts were not listed", "--tenant and --group"));
     }

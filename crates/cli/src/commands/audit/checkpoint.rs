@@ -119,7 +119,8 @@ pub async fn save(args: Save, session: &Session) -> Result<(), Failure> {
     session.print(&Shown::from(&signed))
 }
 
-/// Writes a checkpoint to a new file. An earlier checkpoint is evidence, so it is never overwritten.
+/// Writes a checkpoint to a new file. Never overwrites a file, because it may hold an earlier checkpoint that an
+/// auditor needs as evidence.
 pub(super) fn write_new(path: &Path, signed: &Signed, session: &Session) -> Result<(), Failure> {
     let written = File::create_new(path).and_then(|mut file| {
         file.write_all(&signed.bytes)?;
@@ -172,7 +173,7 @@ struct Status {
     overdue: bool,
     error: Option<String>,
     stores: Vec<Store>,
-    /// `None` if the registry runs release 0.2.
+    /// `None` if the registry runs release 0.2, which does not send this field.
     verification: Option<Verification>,
 }
 

@@ -14,8 +14,8 @@ use super::Summary;
 use crate::failure::Failure;
 use crate::files;
 
-/// The export fails after this many attempts without progress. A retry can resume on another node, which helps if a
-/// node has died or has a gap in its archive.
+/// The export fails after this many attempts without progress. A retry may reach another registry node, which helps if
+/// the previous node has died or lacks some records.
 const ATTEMPTS_MAX: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 

@@ -20,13 +20,13 @@ use crate::failure::Failure;
 use crate::output::{self, Page, Show};
 use crate::session::Session;
 
-/// The shards, record count and chain heads of an export.
+/// A summary of an export. A shard is the audit log of one tenant, or of the fleet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub shards: usize,
     pub records: u64,
-    /// The head of each shard's hash chain, sorted by shard name. Any change to a chain changes its head. So an
-    /// auditor who keeps a separate copy of the heads can detect tampering with the export.
+    /// The head (the latest hash) of each shard's hash chain, sorted by shard name. Changing any record changes the
+    /// head. An auditor who keeps a separate copy of the heads can therefore detect tampering with the export.
     pub heads: Vec<(String, Head)>,
 }
 

@@ -14,8 +14,9 @@ use crate::output::{Show, printable_lines};
 use crate::session::Session;
 
 const FLEET: &str = "fleet";
-/// The shard name that asks the API for one stream with the records of all shards. In that stream, a record's position
-/// is its revision, not its sequence number.
+/// A shard is the audit log of one tenant, or of the fleet. This special shard name requests the records of all shards
+/// in one stream. A position in that stream is a registry revision, because sequence numbers count only within a
+/// shard.
 const ALL: &str = "*";
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,4 @@
-//! Tests that verification detects any modification of an export.
+//! Tests that verification detects any modification of an exported audit log.
 
 use std::path::Path;
 

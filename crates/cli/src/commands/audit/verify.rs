@@ -1,5 +1,8 @@
-//! Verifies an audit export offline. An export has the records of each shard, followed by the chain head of each
-//! shard. Every shard appears once, sorted by name, and the file contains nothing else.
+//! Verifies an audit export offline.
+//!
+//! A shard is the audit log of one tenant, or of the fleet. Its records form a hash chain, and its head identifies the
+//! last record. An export has the records of each shard, followed by the head of each shard. Every shard appears once,
+//! sorted by name, and the file contains nothing else.
 //!
 //! ```text
 //! shard a: 1, 2, …   shard b: 1, 2, …   then head a, head b
@@ -38,8 +41,8 @@ pub enum VerifyError {
     Checkpoint { shard: String, why: String },
 }
 
-/// Verifies every byte of an export. If the auditor's checkpoint `own` is given, also verifies that the export's
-/// chains contain the checkpoint's heads.
+/// Verifies every byte of an export. `own` is the auditor's copy of a checkpoint. If it is given, the export must also
+/// contain each head that the checkpoint signs.
 pub fn file(path: &Path, own: Option<&Checkpoint>) -> Result<Summary, VerifyError> {
     let opened = File::open(path).map_err(|source| unread(path, source))?;
     lines(BufReader::new(opened), path, own)

@@ -41,8 +41,8 @@ pub(super) fn shown(what: &'static str, rows: &[Row]) -> Page {
     table([what, "COUNT", "P50", "P95", "P99", "MAX"], rows.iter().map(row))
 }
 
-/// The label that the table shows for a phase. The values of `part` themselves cannot be reworded, because scripts use
-/// them to select rows of the JSON output.
+/// Translates a phase's name in the JSON output (`part`) to a clearer label for the table. The JSON names must not
+/// change, because scripts use them to select rows.
 fn label(part: &str) -> &str {
     match part {
         "whole" => "total",

@@ -17,7 +17,8 @@ use self::report::{Report, Settings};
 use crate::failure::{Exit, Failure};
 use crate::session::{Session, duration};
 
-/// The number of concurrent calls per connection. It stays below the 200 that the HTTP/2 servers allow.
+/// The number of concurrent calls per connection. It must stay below 200, the server's limit on HTTP/2 streams per
+/// connection.
 const PER_CONNECTION: usize = 100;
 /// The default limit on writes per run. There is a limit because each write leaves an audit record, and the registry
 /// keeps each write's request id for a day.
@@ -118,7 +119,8 @@ struct Span {
 }
 
 impl Span {
-    /// The value of `--connections`. The default is one connection per node, or more if the concurrent calls need more.
+    /// The value of `--connections`. The default is one connection per node, but enough connections that each carries
+    /// at most `PER_CONNECTION` concurrent calls.
     fn connections(&self, nodes: usize, per_connection: usize) -> usize {
         self.connections.unwrap_or_else(|| nodes.max(per_connection.div_ceil(PER_CONNECTION)))
     }

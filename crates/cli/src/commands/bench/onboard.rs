@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The timeout of a create or delete request. The request id makes a retry safe, so the client retries until this
 /// timeout expires.
 const ORDER: Duration = Duration::from_secs(60);
-/// The steps whose duration depends on the schema, not on Reeve.
+/// The steps whose duration depends on the tenant's migrations and seed data, not on Reeve.
 const SCHEMA: [&str; 2] = ["migrate", "seed"];
 
 /// The options of `reeve bench onboard`.
@@ -228,7 +228,8 @@ async fn offboard(api: &Api, slug: &str) -> Result<v1::Operation, String> {
         request_id: reeve_client::request_id(),
         tenant: slug.to_owned(),
         confirm: slug.to_owned(),
-        // A final backup would keep the tenant listed for a year, and is not part of the benchmark.
+        // Skip the final backup. It is not part of the benchmark, and the deleted tenant would stay listed for a year
+        // because of it.
         skip_backup: true,
         ..Default::default()
     };

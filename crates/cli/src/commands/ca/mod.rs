@@ -146,8 +146,8 @@ async fn renew(args: Renew, session: &Session) -> Result<(), Failure> {
 }
 
 async fn rotate(step: Step, args: Gated, would: &str, session: &Session) -> Result<(), Failure> {
-    // Update the caller's certificate first. The registry refuses a step that would lock out an identity with an
-    // outdated certificate, and that includes the caller. With `--force`, the caller would lose access instead.
+    // Update the user's own certificate first, because this step could lock out anyone whose certificate is outdated.
+    // The registry would then refuse the step or, with `--force`, the user would lose access.
     if !args.trial.dry_run {
         session.follow_ca().await?;
     }

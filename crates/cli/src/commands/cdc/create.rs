@@ -1,4 +1,5 @@
-//! `reeve cdc create`: creates a stream, and waits until its agents have checked the tables.
+//! `reeve cdc create`: creates a change stream, and waits until the agents have checked whether the tenants' tables
+//! can be streamed. If they cannot, the stream is refused.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -97,12 +98,13 @@ pub(super) async fn run(args: Create, session: &Session) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Polls and updates `stream` until it is refused or all its tenants are checked. Returns the tenants' streams.
+/// Reloads `stream` until it is refused, or until the tables of all its tenants have been checked. Returns the stream
+/// of each tenant.
 async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec<v1::Stream>, Failure> {
     loop {
-        // A channel's stream has one member stream per tenant, and a refusal removes the members. Read the members
-        // before the channel's stream. Otherwise a refusal between the two reads would go unnoticed, and the empty
-        // list would look like success.
+        // A stream for a whole channel has one member stream per tenant. If it is refused, its members are removed.
+        // Read the members first, and then the channel's stream. In the opposite order, a refusal between the two
+        // reads would go unnoticed, and the empty list of members would look like success.
         let is_channel = !stream.channel.is_empty();
         let mut members = match is_channel {
             true => list(session, "", &stream.id).await?,
@@ -122,7 +124,8 @@ async fn until_checked(session: &Session, stream: &mut v1::Stream) -> Result<Vec
     }
 }
 
-/// Whether to stop waiting for a stream. A paused or stopped stream is not checked until it runs.
+/// Whether to stop waiting for a stream. Waiting for a paused or stopped stream is pointless, because the agent checks
+/// the tables only when the stream runs.
 fn is_settled(stream: &v1::Stream) -> bool {
     stream.accepted || matches!(stream.state(), StreamState::Paused | StreamState::Stopped)
 }
@@ -132,9 +135,9 @@ fn not_checked(exit: Exit, id: &str) -> Failure {
     Failure::new(exit, format!("stopped waiting for stream {id}"), why).fix(format!("reeve cdc status {id}"))
 }
 
-/// Builds the error for a refused stream. Usually the registry has already removed the stream. However, the registry
-/// keeps a channel's stream if one of its tenants was accepted before the refusal. This function removes such a
-/// stream.
+/// Builds the error for a refused stream. Usually the registry has already removed the stream. However, it keeps a
+/// stream for a whole channel if one tenant's tables were accepted before another tenant's were refused. This function
+/// removes such a stream.
 async fn refused(session: &Session, stream: v1::Stream) -> Failure {
     let (id, why) = (&stream.id, stream.detail);
     if stream.channel.is_empty() {

@@ -1,4 +1,4 @@
-//! Describes how a command would affect change streams, for the message of its dry run.
+//! Builds the part of a `--dry-run` message that describes how the command would affect change streams.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The moves of a drain, an upgrade or a recovery.
+    /// The tenant moves of an evacuation, which is a drain, an upgrade or a recovery of a group.
     pub fn of_evacuation(evacuation: &'a v1::Evacuation) -> Change<'a> {
         let tenants = evacuation.tenants.iter();
         let moved = tenants.filter(|tenant| tenant.error.is_empty());
@@ -135,8 +135,8 @@ async fn wal_levels(session: &Session, group: &str) -> Result<Vec<Option<String>
     let request = session.ask(v1::GetGroupConfigRequest { group: group.to_owned(), ..Default::default() });
     let response = session.api()?.groups().get_group_config(request).await?;
     let response = response.into_inner();
-    // In a group with streams, a member reports `wal_level` as a pending setting until it runs with `logical`.
-    // So if the group has streams and a member does not report `wal_level`, that member already runs with `logical`.
+    // Streams need `wal_level = logical`. In a group with streams, a member reports `wal_level` only while it still
+    // has another value. So a member of such a group that does not report the setting already runs with `logical`.
     let has_streams = response.config.is_some_and(|config| config.logical_wal);
     let level = |member: v1::MemberConfig| {
         let mut settings = member.status?.settings.into_iter();

@@ -16,7 +16,7 @@ use crate::args::dry_run::{self, DryRunArgs};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// How often a command asks whether the agents have checked the tables.
+/// How often `cdc create` and `cdc set` ask whether the agents have accepted or refused the stream's tables.
 const POLL: Duration = Duration::from_millis(250);
 /// `reeve cdc status` fails if a stream has been blocked for this long, for example by an open transaction.
 const WAITING_SECONDS_MAX: u64 = 60;

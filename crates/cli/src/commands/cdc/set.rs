@@ -136,8 +136,8 @@ pub(super) async fn run(args: Set, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The value of `--to`. `REEVE_SINK_URL` is read only for `--to -`. If the variable were the flag's default, as it is
-/// for `cdc create`, every edit would change the sink.
+/// Returns the value of `--to`, or of `REEVE_SINK_URL` for `--to -`. Unlike `cdc create`, this command does not use
+/// the variable as a default. Otherwise every edit would change the sink while the variable is set.
 fn sink_url(given: Option<String>) -> Result<String, Failure> {
     let url = match given.as_deref() {
         None => return Ok(String::new()),
@@ -157,7 +157,7 @@ fn overlap(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Polls and updates `stream` until the edit has taken effect or is refused.
+/// Reloads `stream` until the edit has taken effect or is refused.
 async fn until_checked(session: &Session, stream: &mut v1::Stream, edit: u64) -> Result<(), Failure> {
     while stream.pending_edit == edit {
         tokio::time::sleep(POLL).await;

@@ -48,7 +48,7 @@ pub(super) struct Streams {
 pub(super) struct Status {
     #[serde(flatten)]
     pub stream: Stream,
-    /// The tenants' streams, if this is a channel's stream.
+    /// A stream for a whole schema channel has one member stream per tenant. Empty for other streams.
     #[serde(flatten)]
     pub members: Streams,
 }
@@ -154,7 +154,8 @@ impl Streams {
 
 impl Show for Stream {
     fn page(&self) -> Page {
-        // A refused stream keeps only the reason for the refusal, so it has no sink or tables to show.
+        // If the agent refused a stream's tables, the registry keeps only the reason. Such a stream has no sink or
+        // tables to show.
         let has_sink = !self.sink.is_empty();
         let of_sink = |text: String| if has_sink { text } else { String::new() };
         pairs([

@@ -12,14 +12,14 @@ use reeve_host::installation::emergency_psql::{self as psql, Instance};
 use crate::config::Config;
 use crate::records;
 
-/// The databases that every instance has. Any other database name must begin with a tenant id to be recognized. The
-/// names of the databases that a restore creates also begin with a tenant id.
+/// The databases that every instance has. An argument is treated as a database name if it is in this list or begins
+/// with a tenant id, as the names of restored databases do. Any other argument is treated as a slug.
 const SERVER_DATABASES: [&str; 2] = ["postgres", "template1"];
 
 /// The command line of `reeve-agent psql`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Why you need superuser access. This one line goes into the audit log.
+    /// Why you need superuser access, in one line. It goes into the audit log.
     #[arg(long, value_name = "TEXT", value_parser = psql::parse_reason)]
     reason: String,
     /// A tenant's slug or id, or the name of a database.

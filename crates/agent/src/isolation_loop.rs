@@ -32,8 +32,8 @@ use crate::repair::orphans::OrphanReaper;
 
 /// The pause between a repair and the next scan. PostgreSQL reloads its configuration files asynchronously.
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
-/// The timeout for repairing one tenant. A repair can time out because a step holds the tenant's lock, for example. It
-/// is then retried in a later round.
+/// The timeout for repairing one tenant. A repair may have to wait, for example while a step holds the tenant's lock.
+/// A repair that times out is retried in a later round.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay between a promotion and the first scan. It gives the registry time to resend the steps that the promotion
@@ -116,13 +116,13 @@ async fn run_rounds(checker: IsolationChecker, executor: Arc<StepExecutor>, tena
         reaper,
         failed_repairs: FailedRepairs::default(),
     }));
-    // When this future is dropped, the set is dropped too, which cancels any repair in progress.
+    // Dropping this future drops the `JoinSet`, which cancels any repair in progress.
     let mut work = JoinSet::new();
     loop {
         ticks.tick().await;
         while work.try_join_next().is_some() {}
-        // A scan that runs during a repair may see the repair half done. So the agent reports that scan's findings,
-        // but starts no further repair for them.
+        // If a repair is still running, this scan may see it half done. In that case, report the scan's findings, but
+        // do not start another repair for them.
         let free = worker.clone().try_lock_owned().ok();
         let accepted = scanner.checker.accepted_findings();
         let found = scanner.check().await;
@@ -270,7 +270,7 @@ impl RepairWorker {
         })
     }
 
-    /// Records a passed probe for each tenant whose isolation a step has verified. Then probes the next few tenants.
+    /// Probes the next few tenants. If a step has already verified a tenant's isolation, that counts as a passed probe.
     /// Returns whether the set of tenants with an open finding has changed. The caller reports such a change at once.
     async fn probe(&mut self) -> bool {
         let open = self.prober.open().clone();

@@ -1,8 +1,8 @@
 //! The gRPC stream to a registry node: receives step orders, sends reports and heartbeats.
 //!
-//! The agent switches to another node if its node stops answering, or has been without a leader for too long. No order
-//! or report is lost in a switch. The next node sends the order again, and if the step has already finished, the agent
-//! reports the result from its journal.
+//! The agent switches to another node if the current node stops answering, or has been without a Raft leader for too
+//! long. No order or report is lost in a switch. The next node sends each outstanding order again. If that step has
+//! already finished, the agent reports the result from its journal.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -197,7 +197,8 @@ impl Link {
         let mut last_received = tokio::time::Instant::now();
         loop {
             tokio::select! {
-                // Read messages first, so that a delay of this task is not mistaken for a silent node.
+                // Read queued messages first. If this task was delayed, the node would otherwise appear to have
+                // stopped answering.
                 biased;
                 message = inbound.message() => match message {
                     Ok(Some(SessionResponse { message: Some(down) })) => {
@@ -316,8 +317,9 @@ impl Link {
                     warn!(why = ack.refused, "the registry rejected a step report");
                 }
                 if let Some(key) = &ack.key {
-                    // If the pending report has not been sent yet, this acknowledgement is for an earlier report.
-                    // Keep the pending report: it is from a later run of the step, in a new epoch.
+                    // A step may have run again in a new epoch, and produced a second report with the same key. If
+                    // that report has not been sent yet, keep it, because this acknowledgement is for the first
+                    // report.
                     if let Entry::Occupied(pending) = self.unacknowledged.lock().entry(key_of(key))
                         && pending.get().is_sent
                     {

@@ -93,7 +93,8 @@ enum ConfigCommand {
     },
 }
 
-/// Disables core dumps of the agent and its PostgreSQL. Their memory holds passwords and tenants' data.
+/// Disables core dumps of the agent and of the PostgreSQL that it starts. A dump would contain passwords and tenants'
+/// data.
 fn disable_core_dumps() -> std::io::Result<()> {
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     Ok(setrlimit(Resource::Core, none)?)

@@ -46,7 +46,8 @@ impl AttemptPosition {
 }
 
 impl LatestAttempts {
-    /// Records an order. Returns false if the order is outdated, such as a forward step that arrives after a rollback.
+    /// Records that the registry has ordered an attempt. Returns false if the order is outdated, such as an order for
+    /// a forward step that arrives after a rollback.
     pub(crate) fn note(&self, key: &StepKey, epoch: u64, undo_begun: bool) -> bool {
         let this = AttemptPosition::of(key, epoch);
         let mut tries = self.tries.lock();
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_undo_or_a_later_attempt_supersedes_a_running_one() {
+    fn a_running_attempt_is_superseded_only_by_an_undo_or_a_later_attempt() {
         let made = |direction, step, attempt| AttemptPosition::of(&key(direction, step, attempt), 1);
         let running = made(Direction::Forward, 3, 2);
         assert!(made(Direction::Undo, 2, 1).ends(&running));
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_epoch_resets_the_position_and_an_older_one_is_rejected() {
+    fn a_newer_epoch_resets_the_position_and_an_older_epoch_is_rejected() {
         let latest = LatestAttempts::default();
         assert!(latest.note(&key(Direction::Forward, 4, 1), 1, false));
         assert!(latest.note(&key(Direction::Undo, 3, 1), 1, false));

@@ -1,5 +1,5 @@
-//! Rejects orders from older epochs. Each group's highest epoch is written to disk before the agent executes an order
-//! from that epoch.
+//! The registry sends the agent orders to run steps, and each order carries its group's epoch. The fence rejects
+//! orders from older epochs. It writes a group's new epoch to disk before the agent executes an order from that epoch.
 
 use std::collections::BTreeMap;
 use std::io;

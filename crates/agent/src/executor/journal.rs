@@ -1,4 +1,5 @@
-//! Persists each attempt's outcome before it is reported, so that a repeated order gets the same answer.
+//! Saves the outcome of each attempt at a step before the agent reports that outcome. If the registry orders the same
+//! attempt again, it gets the same report.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

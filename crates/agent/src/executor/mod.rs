@@ -121,8 +121,8 @@ impl StepFailure {
             code if code.starts_with("08") => Some(RETRY_PAUSE),
             // An object was dropped while a query read it.
             UNEXPECTED_RESULT => Some(RETRY_PAUSE),
-            // Too many connections. A probe is not retried: it uses the tenant's own login, and the tenant's services
-            // may keep that login at its connection limit indefinitely.
+            // Too many connections. A probe is not retried, because it uses the tenant's own login. The tenant's
+            // services may use all of that login's connections indefinitely.
             "53300" if kind.goal() != Goal::Probe => Some(RETRY_PAUSE),
             // A full disk or an I/O error. A step that runs migration files is not retried, because those files may
             // be filling the disk.
@@ -229,7 +229,7 @@ impl StepExecutor {
         });
         let mut done = report(order, result);
         // The registry keeps only the last attempt's error. If this attempt succeeded after a failed attempt, copy
-        // the failed attempt's error into the proof, so that the error is not lost.
+        // the earlier error into the report's `proof` lines, so that the error is not lost.
         if done.error.is_empty()
             && let Some(before) = self.journal.failed_before(key)
         {
@@ -341,8 +341,8 @@ impl StepExecutor {
         self.ordered.lock().clone()
     }
 
-    /// Forgets the tenants for which orders were received, and the tenants whose isolation a step has verified. Call
-    /// this when another member of the group may have changed the tenants.
+    /// Clears the tenants that [`Self::ordered`] and [`Self::take_proved`] return. Call this when another member of
+    /// the group may have changed those tenants.
     pub fn forget_orders(&self) {
         self.ordered.lock().clear();
         self.proved.lock().clear();
@@ -405,8 +405,8 @@ impl StepExecutor {
             () = self.latest.superseded(key, order.epoch), if kind.spec().lock != Lock::Tenant => {
                 Err(StepFailure::superseded())
             }
-            // Cancel a step that locks the tenant only if the step runs migration files. Every other such step
-            // finishes within a minute, so the next attempt just waits for it.
+            // A step that locks the tenant normally finishes within a minute, so the next attempt just waits for it.
+            // A step that runs migration files can take much longer, so cancel it.
             () = self.latest.superseded(key, order.epoch), if kind.runs_files(undo) => {
                 Err(self.give_up(&tenant.id).await)
             }
@@ -437,7 +437,8 @@ impl StepExecutor {
     /// Records what the isolation check needs to know about a successful step.
     fn note_reached(&self, goal: Goal, undo: bool, tenant: &TenantId) {
         match goal {
-            // Without this entry, the tenant would count as missing here until the registry reports it as deleted.
+            // Record that the tenant was removed. Otherwise the isolation check would treat it as missing until the
+            // registry reports it as deleted.
             Goal::ProveAbsence => drop(self.ordered.lock().insert(tenant.clone(), true)),
             // A successful move drops the roles on the source group, and a failed move drops them on the target
             // group. Either way, the tenant is on another group.

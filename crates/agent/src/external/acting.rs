@@ -35,8 +35,8 @@ pub(super) async fn run(external: External) {
         }
         *shared.cannot_act.lock() = failure;
         let Ok(lock) = begun else {
-            // Ask the monitor to check the server now. If the account's password has changed, the monitor reports a
-            // problem, and `wait_until_named` then holds back further attempts.
+            // Ask the monitor task to check the server now. If the account's password has changed, the monitor
+            // reports a problem, and `wait_until_named` then blocks until that problem is gone.
             shared.check_now.notify_one();
             sleep(RETRY_PAUSE).await;
             continue;
@@ -72,7 +72,7 @@ async fn wait_until_named(external: &External) -> u64 {
         {
             return answer.topology.epoch;
         }
-        // The sender lives as long as `external`.
+        // This cannot fail, because `external` keeps the channel's sender alive.
         let _ = answers.changed().await;
     }
 }
@@ -82,8 +82,9 @@ async fn begin(external: &External, epoch: u64) -> Result<Lock, Error> {
     let (server, admission) = (external.server(), external.admission());
     admission.fetch_unless(|_| false).await?;
     server.close_idle_sessions();
-    // If the group has tenants, it has already claimed its server, so a server without that claim is the wrong
-    // server. Check before creating anything, so that an empty server is not mistaken for the group's server.
+    // A group that has tenants has already marked its server with a claim. If this server lacks the claim, it is the
+    // wrong server. Check this before creating anything, so that an empty server is not mistaken for the group's
+    // server.
     if admission.has_tenants() && !in_time(shared::has_claim(external.observer())).await? {
         return Err(another_server());
     }

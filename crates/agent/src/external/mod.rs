@@ -203,8 +203,8 @@ impl External {
         sessions::end_all_of(self.server(), logins).await
     }
 
-    /// Whether a failure with this code was caused by an outage. The code alone proves nothing, because a tenant's own
-    /// SQL can raise the same codes. So this method asks the monitor to check the server.
+    /// Whether a failure with the SQLSTATE `code` was caused by an outage. The SQLSTATE alone proves nothing, because
+    /// a tenant's own SQL can raise any SQLSTATE. So this method asks the monitor to check the server.
     pub(crate) async fn is_outage(&self, code: &str, since: Instant) -> bool {
         if !OUTAGE_CODES.contains(&code) {
             return false;
@@ -220,15 +220,16 @@ impl External {
     /// client programs for the old version.
     pub(crate) async fn upgraded(&self) {
         let (known, mut observations) = (self.server().connector().major, self.0.observation.subscribe());
-        // The sender lives as long as `self`.
+        // This cannot fail, because `self` keeps the channel's sender alive.
         let _ = observations.wait_for(|seen| seen.major != known).await;
     }
 
-    /// Stops acting and notifies the registry, so that a spare agent can take over without waiting for a timeout.
+    /// Gives up the role of acting agent, and notifies the registry. A spare agent can then take over without waiting
+    /// for a timeout.
     pub(crate) async fn stop(&self) {
         self.0.is_stopping.store(true, Ordering::SeqCst);
         self.0.mode.send_replace(Mode::Standby);
-        // If the report is lost, the registry notices that the reports have stopped.
+        // Ignore a failure. The registry will notice anyway that this agent has stopped reporting.
         let _ = sync::call(&self.0.api, sync::report(self), sync::CALL_TIMEOUT_MIN).await;
     }
 }

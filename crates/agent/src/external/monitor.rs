@@ -22,8 +22,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const MEASURE_EVERY: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this many failed logins in a row, the server counts as down even if the open session still works. The limit
-/// is above 1 so that a single failed login does not cancel a long backup.
+/// After this many failed logins in a row, the server counts as down even if the open session still works. The agent
+/// then cancels its running steps. The limit is above 1, so that a single failed login does not cancel a long backup.
 const FAILED_LOGINS_MAX: u32 = 3;
 /// The pause between login attempts with a password that the server has refused. A provider may lock the account after
 /// several failed attempts.
@@ -185,8 +185,8 @@ impl Monitor {
                     // Use a timeout, because the former session's server may no longer respond.
                     let _ = timeout(PERIOD, former.close()).await;
                 }
-                // The registry passes these CA certificates on to clients. Read them now, because the login has just
-                // proved that they work.
+                // The registry passes the provider's CA certificates on to clients. Read the certificates now,
+                // because the login has just proved that they work.
                 self.seen.ca_pem = account::ca_pem(&self.settings)?.into();
                 return self.read_state().await;
             }

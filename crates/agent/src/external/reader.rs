@@ -1,4 +1,5 @@
-//! Checks the provider's reader endpoint. Also ends a session on that endpoint if its role may no longer log in.
+//! Checks the provider's reader endpoint. Also ends sessions on that endpoint whose roles are no longer allowed to log
+//! in.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// How often to reconnect, since the host name may resolve to another replica each time.
 const LOGIN_EVERY: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after the replica has refused the account's password. The password may have been changed without the
-/// change reaching the replica yet. The pause is long because repeated failed logins may lock the account.
+/// The pause after the replica has refused the account's password. That can happen if a password change has not
+/// reached the replica yet. The pause is long because repeated failed logins may lock the account.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// A reader that lags behind the writer by more than this gets no clients.
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -146,8 +147,8 @@ pub(super) async fn run(external: External) {
     }
 }
 
-/// Checks the reader. Then, until it is time to reconnect, repeatedly ends the reader's sessions whose roles may no
-/// longer log in.
+/// Checks the reader, and then polls its sessions until it is time to reconnect. Ends each session whose role is no
+/// longer allowed to log in.
 async fn serve(
     external: &External,
     server: &Arc<Server>,
@@ -172,7 +173,7 @@ async fn serve(
     }
 }
 
-/// A position in the writer's WAL, the time when it was read, and the writer's start count at that time.
+/// A position in the writer's WAL, the time when it was read, and how often the writer had started by then.
 type Position = (String, Instant, u32);
 
 /// Whether the reader is up to date. To count as up to date, the reader must replay the WAL position in `awaited`

@@ -26,7 +26,7 @@ const END_OF_LOGINS: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename::text = ANY ($1)";
 /// Ends the sessions of tenants' service logins and personal logins. `$1` lists the tenants, and `$2` is true to
 /// select all tenants. If `$3` is true, the query also ends every session whose login would now be refused. Set `$3`
-/// for a replica, because no step ends such sessions on a replica.
+/// for a replica. On the primary, the step that revokes access ends such sessions itself.
 const END_BLOCKED: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid \
     WHERE r.rolname ~ '^t_[0-9a-f]{12}_(a|b|r[ow][0-9a-f]{12})$' AND r.oid IN {our_roles} \
     AND (left(r.rolname, 14) = ANY ($1) OR $2 OR $3 AND (NOT r.rolcanlogin OR r.rolvaliduntil < now() \
@@ -100,8 +100,8 @@ pub(super) async fn end_blocked(
     Ok(count as u64)
 }
 
-/// Waits for the logins that are in progress to finish. They may have passed PostgreSQL's checks before access was
-/// revoked, and `pg_stat_activity` does not show them yet.
+/// Waits for clients that are still logging in. Such a client may have passed PostgreSQL's checks before access was
+/// revoked, but `pg_stat_activity` does not show its session yet.
 async fn wait_for_logins(server: &Server, databases: &[&str]) -> Result<(), Error> {
     let logging_in = || sqlx::query_scalar::<_, i32>(LOGGING_IN).bind(databases).fetch_all(server);
     let (began, mut pending) = (Instant::now(), logging_in().await?);

@@ -16,12 +16,12 @@ use super::External;
 pub(super) const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_millis(500);
-/// The interval between reports while the registry waits for this agent to confirm a change to which tenants may
-/// connect. The interval is short because a client's request is waiting for the same confirmation.
+/// When the set of tenants that may connect changes, the registry waits for this agent to confirm the change. This is
+/// the interval between reports during that wait. It is short because a client's request is waiting too.
 const URGENT_PERIOD: Duration = Duration::from_millis(50);
 /// After the registry has refused this many calls in a row, the agent assumes that it was removed from its group. A
-/// single refusal is not enough. If the access policy changes during a call, the call fails with the same error as if
-/// the agent had been revoked.
+/// single refusal is not enough, because a change of the access policy during a call causes the same error as a
+/// revocation of the agent.
 const REFUSALS_MAX: u32 = 3;
 
 /// One answer of the registry.

@@ -69,6 +69,7 @@ impl Hosting {
     }
 
     /// The handle for SQL. On an external server, it opens admin sessions only while this agent is the acting agent.
+    /// The acting agent is the one agent of a group that may change the server. The other agents are spares.
     pub fn server(&self) -> &Server {
         match self {
             Hosting::Own(host) => host.server(),

@@ -1,4 +1,4 @@
-//! The state and the slots of change streams.
+//! Gives access to the state of change streams, and drops their replication slots and database objects.
 
 use reeve_database::Error;
 use reeve_database::cdc::{objects, slots};

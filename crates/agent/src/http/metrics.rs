@@ -214,8 +214,8 @@ impl Metrics {
     }
 }
 
-/// Removes the samples of the metrics in `names` from the rendered page. This is the only way to show a metric as
-/// unknown, because a gauge without labels cannot be unset, and 0 would look like a measurement.
+/// Removes the samples of the metrics in `names` from the rendered page, to show that their values are unknown. A
+/// gauge without labels cannot be unset, and a value of 0 would look like a measurement.
 fn without_samples(page: &str, names: &[&str]) -> String {
     let is_known = |line: &&str| !names.contains(&line.split([' ', '{']).next().unwrap_or_default());
     page.split_inclusive('\n').filter(is_known).collect()
@@ -238,7 +238,7 @@ mod tests {
     use crate::http::usage_metrics::tests::sample;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    /// The maximum number of series per tenant. It is low because each agent exports up to 5,000 tenants.
+    /// The maximum number of series per tenant. It is low because each agent exports series for up to 5,000 tenants.
     const SERIES_MAX: usize = 6;
 
     fn tried() -> DatabaseHealth {

@@ -80,8 +80,8 @@ fn check_serving(hosting: &Hosting) -> Result<(), String> {
     }
 }
 
-/// Parses the lag limit from the query string. Refuses any other parameter: if a misspelt `lag` were ignored, reads
-/// would go to a standby however far behind it is.
+/// Parses the lag limit from the query string, and refuses any other parameter. If a misspelt `lag` were ignored, no
+/// limit would apply, and reads could go to a standby that is far behind.
 fn lag_limit(query: &str) -> Result<Option<u64>, String> {
     let mut limit = None;
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {

@@ -13,8 +13,8 @@ use crate::checks::health::DatabaseHealth;
 use crate::isolation_loop::HostedTenants;
 use crate::records::TenantSummary;
 
-/// The series of each tenant. They disappear when the tenant is removed. The series of the login probe also disappear
-/// when the probe's result expires.
+/// The time series of each tenant. They disappear when the tenant is removed. `up` and `probe_seconds` also disappear
+/// when the result of the last login probe expires.
 pub(super) struct TenantMetrics {
     up: Family<Labels, Gauge<i64, AtomicI64>>,
     probe_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
@@ -112,8 +112,8 @@ impl TenantMetrics {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TenantFacts {
     pub(super) credential_age: Duration,
-    /// How many versions the schema is behind its target. `None` if the tenant follows its channel's newest version,
-    /// and the agent does not know that version.
+    /// How many versions the schema is behind its target. `None` if the target is the channel's newest version, but
+    /// the agent does not know which version is the newest.
     pub(super) schema_behind: Option<u32>,
 }
 

@@ -1,8 +1,8 @@
 //! Compares the host names in PostgreSQL's certificate with those that the configuration requires.
 //!
 //! ```text
-//! configuration ─► wanted ─┐ if they differ, the certificate is renewed at once
-//! pg.crt ────────► held ───┴─► endpoints whose host is held ─► advertised to the registry
+//! configuration ─► wanted ─┐ if the two sets of names differ, the certificate is renewed at once
+//! pg.crt ────────► held ───┴─► endpoints whose host is in pg.crt ─► advertised to the registry
 //! ```
 
 use std::collections::BTreeSet;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extra_name_or_an_unreadable_certificate_does_not_match() {
+    fn a_certificate_does_not_match_if_it_has_an_extra_name_or_is_unreadable() {
         let now = names(None);
         now.read(&certificate(&names(Some("10.8.0.7")).wanted()));
         assert!(!now.are_held());

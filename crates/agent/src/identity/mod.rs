@@ -263,9 +263,9 @@ impl IdentityFiles {
             return;
         }
         let mut has_failed = false;
-        // The last result of `offline_lifetime` that caused a renewal. Each value causes only one renewal. Without
-        // this limit, the agent would renew forever when the issuing CA expires soon, because every new certificate
-        // would then be too short-lived.
+        // The last result of `offline_lifetime` that caused a renewal. Renew only once for each such result. A
+        // certificate cannot outlive its CA, so if the CA expires soon, every new certificate is too short-lived, and
+        // the agent would otherwise renew forever.
         let mut renewed_for = None;
         let mut check = CaCheck::default();
         loop {
@@ -330,8 +330,8 @@ impl IdentityFiles {
     }
 }
 
-/// Asks the registry whether the CA has changed. A check that finds no change also confirms to the registry that this
-/// agent uses the current CA.
+/// Asks the registry whether the CA has changed. The request carries the agent's certificates, so the registry also
+/// learns whether this agent uses the current CA.
 struct CaCheck {
     interval: Duration,
     /// PostgreSQL may still use the files from before the last renewal.
@@ -380,8 +380,8 @@ async fn reload_tls(hosting: &Hosting) -> Result<(), reeve_database::Error> {
     }
 }
 
-/// The lifetime that the registry gives this agent's certificates so that the agent's site can work offline. `None` if
-/// the site is not set up to work offline, or the call fails.
+/// A site that must work without the registry gets longer-lived certificates. Returns their lifetime. Returns `None`
+/// if this agent's site is not set up to work offline, or if the call fails.
 async fn offline_lifetime(api: &Api) -> Option<Duration> {
     let response = api.access().who_am_i(WhoAmIRequest {}).await.ok()?;
     Duration::try_from(response.into_inner().certificate_lifetime?).ok()

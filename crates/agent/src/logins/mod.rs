@@ -6,7 +6,7 @@
 //! ```
 //! A login is a member of two roles. The first is `TENANT_login`. It has no privileges, but `pg_hba.conf` lets its
 //! members connect. The second role gives the privileges, and is either `TENANT_read` or the application's group role.
-//! So a single wrong grant cannot let a role both connect and use the data.
+//! Access to the data needs both memberships, so a single wrong grant does not expose the data.
 
 mod reconcile;
 mod sessions;

@@ -136,7 +136,7 @@ impl Reconciler {
         if self.is_busy(&role.tenant) || self.undroppable.contains_key(role.name.as_str()) {
             return Ok(());
         }
-        // Take the tenant's lock: a step may have listed the tenant's roles, and be about to use this one.
+        // Take the tenant's lock, so that the role is not dropped after a running step has listed the tenant's roles.
         let dropping =
             self.executor.with_tenant_lock_read_only(&role.tenant, roles::remove(hosting.server(), role));
         let dropped = in_time(dropping).await;
@@ -206,8 +206,8 @@ impl Reconciler {
     }
 }
 
-/// Grants any missing privileges to the tenant's reader role, unless a step is running on the tenant (`is_busy`). Then
-/// checks that the role cannot write.
+/// Grants any missing privileges to the tenant's reader role, and then checks that the role cannot write. Grants
+/// nothing while a step is running on the tenant (`is_busy`).
 async fn prepare_reader(
     executor: &StepExecutor,
     tenant: &TenantId,

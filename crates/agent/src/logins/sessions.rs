@@ -1,7 +1,7 @@
 //! Ends the sessions of logins that have expired or are no longer in the registry's list. This runs on standbys too.
 //!
-//! Expiry is enforced without the registry, because the expiry time is in PostgreSQL's catalog. Revocation is enforced
-//! without replication, because each member fetches the list from the registry itself.
+//! Expiry works even while the registry is unreachable, because the expiry time is in PostgreSQL's catalog. Revocation
+//! works even on a standby that lags behind, because each member fetches the list directly from the registry.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Stores the registry's signed records of this agent's group and tenants. They are used to rebuild a lost registry.
+//! Stores records that the registry has signed, which describe this agent's group and tenants. The records are used to
+//! rebuild a lost registry.
 //!
 //! ```text
 //! link ── records ─► writer thread ─► verify ─► newer? ─► one file for each tenant: crc32c | record
@@ -224,8 +225,8 @@ pub struct RecordWriter {
 struct WriterCounters {
     kept: AtomicU64,
     failed: AtomicU64,
-    /// Set when a record could not be saved. Later records are then dropped until the next session. If they were
-    /// saved, the registry would not notice that an earlier record is missing.
+    /// Set when a record could not be saved. Later records are then dropped until the agent reconnects to the
+    /// registry. If they were saved, the registry would not notice that an earlier record is missing.
     stopped: AtomicBool,
 }
 
@@ -361,7 +362,7 @@ fn lock(folder: &Path) -> Result<File, Error> {
     }
 }
 
-/// Reads each record's file, with `None` for a damaged one. Skips a file that is deleted meanwhile.
+/// Reads all record files. A damaged file yields `None`. A file that is deleted during the scan is skipped.
 fn files(folder: &Path) -> io::Result<Vec<(PathBuf, Option<SignedRecord>)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {

@@ -13,7 +13,7 @@ use super::*;
 const AGENT: &str = "vn-1";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster's signing node, and an agent's folder.
+/// The credentials of a registry node that signs records, and an agent's data folder.
 struct Fixture {
     dir: TempDir,
     root_pem: String,
@@ -120,7 +120,7 @@ fn the_credential_version_comes_from_the_newest_stored_record() {
 }
 
 #[test]
-fn a_record_survives_a_restart_and_an_older_one_never_replaces_it() {
+fn a_record_survives_a_restart_and_is_never_replaced_by_an_older_revision() {
     let fixture = Fixture::new();
     let store = fixture.open().unwrap();
     assert!(store.is_empty());

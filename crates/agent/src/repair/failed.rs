@@ -10,7 +10,7 @@ pub struct FailedRepairs(BTreeMap<ObservedFinding, u32>);
 
 impl FailedRepairs {
     /// Adds one to the count of each finding in `found`, and returns the findings that appear for the second time.
-    /// Their repair did not last, so an operator must investigate.
+    /// The automatic repair of such a finding did not last, so an operator must investigate.
     pub fn note<'a>(
         &mut self,
         found: &[&'a ObservedFinding],
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_that_returns_is_reported_once_while_it_is_open() {
+    fn a_finding_that_reappears_after_a_repair_is_reported_only_once() {
         let one = ObservedFinding {
             rule: Rule::Grant,
             tenant: None,

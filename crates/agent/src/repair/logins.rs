@@ -12,8 +12,8 @@ use crate::hosting::Hosting;
 /// The roles of tenant `$1` that can log in or have a password. Leaves out personal logins that have an expiry, and
 /// the temporary logins of side databases.
 ///
-/// The placeholder `{roles}` may be replaced with `pg_roles`, which shows every password as asterisks. The query then
-/// finds only the roles that can log in.
+/// If the agent's account cannot read passwords, the placeholder `{roles}` is replaced with `pg_roles`, which shows
+/// every password as asterisks. The query then finds only the roles that can log in.
 const USABLE_ROLES: &str = "SELECT rolname::text, rolcanlogin FROM {roles} \
     WHERE left(rolname, 14) = $1 AND oid IN {our_roles} AND (rolcanlogin OR rolpassword <> '********') \
     AND NOT (rolname ~ '_new_[0-9a-f]{16}$' AND rolname IN (SELECT datname FROM pg_database)) \

@@ -21,7 +21,8 @@ use crate::executor::StepExecutor;
 use crate::steps;
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
-/// The first pause between attempts. Later pauses are longer, because each password fetch writes an audit record.
+/// The first pause between attempts. Later pauses are longer, because each attempt fetches the password, and frequent
+/// fetches would flood the audit log.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,8 +89,9 @@ pub(super) async fn set_again(
             steps::disable_login(hosting, &Ident::role(tenant, former)).await?;
         }
         if how == BrokenLogin::Lost {
-            // End the active login's sessions too. Rotations alternate between two logins. So if the failover undid
-            // two rotations, these sessions were opened with a retired password.
+            // End the active login's sessions too. Rotations alternate between two logins, so if the failover undid
+            // two rotations, the active login has its old password again. Its sessions were then opened with that
+            // retired password.
             steps::disable_login(hosting, &Ident::role(tenant, login.slot.ending())).await?;
         }
         logins::enable(hosting, tenant, &login).await

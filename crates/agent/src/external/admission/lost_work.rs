@@ -22,8 +22,9 @@ const WITH_LOST_RESTORE: &str = "SELECT left(rolname, 14) FROM pg_roles \
         SELECT objoid FROM pg_shdescription WHERE classoid = 'pg_authid'::regclass AND description = $1)";
 
 impl Admission {
-    /// Supplies the registry's signed records, which are the only proof that a tenant has left. A tenant's absence
-    /// from the registry's list is no proof, because a restored registry may simply lack the tenant.
+    /// Supplies the registry's signed records, which are the only proof that a tenant has left this group. It is not
+    /// enough that the tenant is missing from the registry's list, because the registry may have been restored from a
+    /// backup that predates the tenant.
     pub(crate) fn use_records(&self, records: RecordWriter) {
         let _ = self.records.set(records);
     }
@@ -52,7 +53,7 @@ impl Admission {
         self.loss_of(tenant).map_or(Ok(()), Err)
     }
 
-    /// Whether the registry has the tenant on this group now.
+    /// Asks the registry whether the tenant is placed on this group.
     pub(crate) async fn is_listed(&self, tenant: &TenantId) -> Result<bool, Error> {
         self.fetch_unless(|_| false).await?;
         Ok(self.list().allowlists.contains_key(tenant))
@@ -85,8 +86,8 @@ impl Admission {
         self.swapped_in.lock().remove(tenant);
     }
 
-    /// Forgets all swaps. Call this when this agent stops acting, because it will not learn of the next acting agent's
-    /// swaps.
+    /// Forgets all swaps. Call this when another agent takes over the server, because this agent will not learn which
+    /// databases the other agent swaps in.
     pub(in crate::external) fn forget_swaps(&self) {
         self.swapped_in.lock().clear();
     }
@@ -121,7 +122,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Detects and records lost restores. The tenant stays open: only an operator may take it out of service.
+    /// Detects and records lost restores. An affected tenant can still connect, because only an operator may take a
+    /// tenant out of service.
     pub(super) async fn note_lost_restores(&self, marks: &BTreeMap<TenantId, Mark>) -> Result<(), Error> {
         let lost = self.read_lost_restores().await?;
         let mut expected = self.swapped_in.lock().clone();

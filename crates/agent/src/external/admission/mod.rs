@@ -8,8 +8,8 @@
 //! | unlisted, and its signed record says that it has moved or was deleted | closed, and no longer marked |
 //! | anything else | left as it is |
 //!
-//! The agent's copy of the list may be older than the latest step. Enforcing an old list cannot undo that step,
-//! because the step's mark still applies, and only steps write marks.
+//! The agent's copy of the list may predate the latest step. Enforcing such a list cannot undo that step, because the
+//! decision also depends on the mark that the step wrote, and only steps set marks.
 
 mod lost_work;
 mod marks;
@@ -103,8 +103,9 @@ impl Admission {
         !self.list().allowlists.is_empty()
     }
 
-    /// The registry sometimes waits until the server enforces the list as of a certain revision (`awaited_revision`).
-    /// Returns the latest awaited revision that the server enforces.
+    /// The registry can ask the agent to confirm that a change to the list is in effect on the server. The registry
+    /// identifies the change by its revision (`awaited_revision`). Returns the latest revision that the agent can
+    /// confirm.
     pub(super) fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::SeqCst)
     }
@@ -122,7 +123,7 @@ impl Admission {
         self.list.borrow().clone()
     }
 
-    /// Fetches the list, unless `is_enough` is true for the current one.
+    /// Fetches the list from the registry, unless `is_enough` returns true for the cached list.
     pub(super) async fn fetch_unless(&self, is_enough: impl Fn(&List) -> bool) -> Result<(), Error> {
         let _fetching = self.fetching.lock().await;
         if !is_enough(&self.list()) {
@@ -190,12 +191,12 @@ pub(super) async fn follow(external: External) {
         if let Err(error) = fetched.await {
             debug!(%error, "the list of admitted tenants may be out of date");
         }
-        // The sender lives as long as `external`.
+        // This cannot fail, because `external` keeps the channel's sender alive.
         let _ = answers.changed().await;
     }
 }
 
-/// Enforces the list while this agent acts.
+/// Enforces the list while this agent is the acting agent, which is the only agent that may change the server.
 pub(super) async fn enforce(external: External) {
     let mut mode = external.watch_mode();
     loop {
@@ -223,7 +224,8 @@ async fn run_rounds(external: &External) {
         if enforced.is_some_and(|(version, _)| version == answer.admission_version) {
             admission.confirmed.store(answer.awaited_revision, Ordering::SeqCst);
         }
-        // End sessions in every round: a client may finish logging in long after its privilege was checked.
+        // End the sessions of blocked tenants in every iteration. A client may pass the `CONNECT` check just before
+        // its tenant is blocked, and finish logging in much later.
         let (tenants, is_fenced) = admission.blocked();
         if (is_fenced || !tenants.is_empty())
             && let Err(error) = sessions::end_blocked(external.server(), &tenants, is_fenced, false).await

@@ -1,4 +1,5 @@
-//! The parts of steps that open, close, freeze and swap a tenant's database on an external server.
+//! Opens, closes, freezes and swaps a tenant's database on an external server. The steps of operations call these
+//! methods.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ impl Admission {
         let _changing = self.changing.lock().await;
         let was_marked = self.mark(tenant, Some(Mark::Open)).await? == Some(Mark::Open);
         let is_open = wanted(&self.list(), tenant, Some(Mark::Open)).ok_or_else(not_listed)?;
-        // The database is missing if it was lost in a failover. An undo that reopens the tenant must still succeed,
-        // so that the tenant can then be restored or deleted.
+        // The database may have been lost in a failover. Succeed anyway, because a rollback may be reopening the
+        // tenant. That rollback must finish before the tenant can be restored or deleted.
         if !provision::exists(&self.server, tenant).await? {
             return Ok(Outcome::Done(Proof::of("CONNECT: the tenant has no database here")));
         }

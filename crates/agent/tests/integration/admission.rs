@@ -1,4 +1,5 @@
-//! PostgreSQL admits a tenant only if the registry and the instance's mode both allow it.
+//! Tests when a tenant can connect to PostgreSQL. That depends on the registry's list of admitted tenants, and on the
+//! instance's mode (primary, standby or closed).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,8 +140,8 @@ async fn allowlists_come_from_steps_on_a_primary_and_from_the_registry_on_a_stan
     let (local, remote) = (instance.settings.port, elsewhere(instance.settings.port).await);
     let written = host.hba().allowlists();
 
-    // Simulate a late response from the registry, which has an outdated allowlist and lacks a tenant. A primary
-    // ignores that response, even after it has been briefly closed.
+    // Simulate a late response from the registry. The response has an outdated allowlist, and omits a tenant. A
+    // primary ignores the response, even after a short time in `Mode::Closed`.
     tenant.tenant.allowlist = vec![Cidr::parse("192.0.2.0/24")?];
     host.hba().admit(listing(&[&tenant]), Blocked::default())?;
     let session = open(&instance, remote, &tenant).await?;
@@ -215,7 +216,8 @@ async fn a_commit_whose_wait_was_cancelled_does_not_count_as_replicated() -> Res
     standbys::wait_for_quorum(host.server()).await?;
     set_quorum("ANY 1 (\"absent\")").await?;
 
-    // Commits wait only once the checkpointer has seen the setting.
+    // Commits start to wait for the standby only after the checkpointer has loaded the new setting. So retry until a
+    // commit has to be cancelled.
     let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     until("a cancelled wait", TIMEOUT, async || {
         let change = ["ALTER ROLE ctl_owner CONNECTION LIMIT 7".to_owned()];

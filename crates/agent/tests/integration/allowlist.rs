@@ -1,4 +1,4 @@
-//! Changing a tenant's allowlist on a running instance, including the effect on open sessions.
+//! Tests changing a tenant's allowlist on a running instance, including the effect on open sessions.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -52,8 +52,8 @@ pub async fn elsewhere(to: u16) -> u16 {
     port
 }
 
-/// Like [`elsewhere`], but for one client. `messages` is the number of client messages to forward. The proxy then
-/// pauses until the test has passed the barrier twice.
+/// Like [`elsewhere`], but for one client. The proxy pauses after it has forwarded `messages` messages from the
+/// client. It resumes when the test has passed the barrier twice.
 async fn pausing_proxy(to: u16, messages: usize, barrier: Arc<Barrier>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -183,7 +183,7 @@ async fn a_narrower_allowlist_ends_clients_at_every_stage_of_their_login() {
     for step in ["create_roles", "create_database", "open_doors"] {
         case.forward(step).await.unwrap();
     }
-    // Shorten the default of ten seconds.
+    // Shorten `authentication_timeout` from its default of ten seconds.
     let hurry = "ALTER SYSTEM SET authentication_timeout = '2s'";
     bench.host.server().execute_outside_transaction(hurry.to_owned()).await.unwrap();
     bench.reload().await;
@@ -225,7 +225,7 @@ async fn the_repair_ends_a_session_from_a_forbidden_address() {
     let repaired = async || repair::tenant(&hosting, &allowed(), id, &[Rule::Session].into(), None).await;
     assert_eq!(repaired().await, Ok(false), "both sessions are allowed");
 
-    // Change the allowlist without the step, which would terminate the session.
+    // Change the allowlist directly. The step `change_doors` would terminate the session before the repair could.
     let list = Some(cidrs(&["10.0.0.0/8"]));
     bench.host.hba().set_allowlist(id, list).await.unwrap();
     assert_eq!(repaired().await, Ok(true));
@@ -243,7 +243,8 @@ async fn the_address_of_a_listen_name_is_always_allowed() {
         let test = "the_address_of_a_listen_name_is_always_allowed";
         return fixture::not_played(test, "this machine has only a loopback address");
     };
-    // `a.b.N` is not parsed as an IP address, so it counts as a host name. The resolver maps it to the same address.
+    // Write the address in the three-part form `a.b.N`. The agent treats that form as a host name, and the system's
+    // resolver turns it back into the address.
     let [a, b, c, d] = own.octets();
     let name = format!("{a}.{b}.{}", u32::from(c) * 256 + u32::from(d));
     let bench = TestInstance::set(|settings| settings.listen = name).await;

@@ -1,4 +1,4 @@
-//! Activity in a real PostgreSQL becomes audit records, with pgaudit and without it.
+//! Tests that activity in a real PostgreSQL server produces audit records, both with and without pgaudit.
 
 use std::fs;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ const SCHEMA: &str = "CREATE TABLE patient (name text DEFAULT 'Hidden default');
     END $$;";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An instance with one tenant, and the reader of its log.
+/// An instance with one tenant, and the collector that reads the instance's log.
 struct Audited {
     bench: TestInstance,
     tenant: TestTenant,
@@ -385,7 +385,8 @@ async fn tampering_is_recorded(audited: &mut Audited) {
         found.sort();
         expected.sort();
         assert_eq!(found, expected, "{statements:?}");
-        // Run one more comparison, so that this case's statements cannot explain the next case's changes.
+        // Compare the catalogs once more, so that this case's logged statements are not taken as the cause of the
+        // next case's changes.
         assert_eq!(audited.problems().await, [""; 0], "{statements:?}");
     }
 
@@ -413,7 +414,7 @@ async fn tampering_is_recorded(audited: &mut Audited) {
     let found = audited.problems().await;
     assert!(found.iter().any(|one| one.contains("was removed before all of it was read")), "{found:?}");
 
-    // An old file is not pruned until the collector has read it.
+    // An old log file is not pruned until the collector has read it.
     let unread = audited.bench.settings.data_dir.join("log/postgresql-2020-01-01_000000.json");
     fs::File::create(&unread).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     audited.bench.host.prune_logs();

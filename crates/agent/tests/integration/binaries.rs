@@ -106,7 +106,8 @@ async fn the_agent_logs_its_lifecycle_and_backs_off_without_a_quorum() -> Result
     for node in &fleet.nodes()[..2] {
         node.kill9()?;
     }
-    // The remaining node accepts each session and then ends it. That must not reset the agent's backoff.
+    // The last registry node has no quorum, so it accepts each of the agent's sessions and then ends it. These short
+    // sessions must not reset the agent's reconnect backoff.
     until("the longest pause between reconnects", TIMEOUT, async || {
         let log = fs::read_to_string(agent.log())?;
         let lines: Vec<&str> = log.lines().filter(|line| line.contains("the registry")).collect();

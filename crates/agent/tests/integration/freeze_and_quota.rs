@@ -1,5 +1,6 @@
 //! Tests the triggers that freeze a database for a move or block its growth beyond a quota. The tests use a real
-//! PostgreSQL. They cover which statements are refused, cleanup, and triggers that earlier releases installed.
+//! PostgreSQL. They check which statements are refused, and that the triggers are removed afterwards. They also cover
+//! the triggers that earlier releases installed.
 
 use std::io::{Seek, Write};
 
@@ -96,8 +97,7 @@ impl<'a> Rig<'a> {
         assert!(error.to_string().contains(why), "{error}");
     }
 
-    /// Returns the hashes of the database's object definitions, and a dump of the database converted to SQL by
-    /// `pg_restore`.
+    /// Returns the hashes of the database's object definitions, and a dump of the database as SQL text.
     async fn copy(&self) -> (Vec<String>, Vec<String>) {
         let server = self.case.host.server();
         let mut session = dump_session(server, self.database()).await.unwrap();

@@ -1,4 +1,5 @@
-//! Tests that the guard process stops a real PostgreSQL when the deadline passes, and leaves all other processes alone.
+//! Tests the guard, a separate process that stops PostgreSQL when a deadline set by the agent passes. The guard must
+//! leave all other processes alone.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -39,7 +40,7 @@ fn signal(pid: i32, signal: Signal) -> Result<()> {
     Ok(kill_process(Pid::from_raw(pid).unwrap(), signal)?)
 }
 
-/// Whether the process is dead. This does not use the guard's own way of finding processes.
+/// Whether the process is dead. Reads `/proc` directly, so that the result does not depend on the code under test.
 fn is_dead(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.ok().is_none_or(|stat| stat.contains(") Z ") || stat.contains(") X "))
@@ -66,7 +67,7 @@ async fn the_guard_outlives_its_agent_and_kills_a_frozen_postgres_but_no_other_p
     })
     .await?;
 
-    // The next agent finds the running guard, and inherits the deadline.
+    // A restarted agent finds the running guard, and inherits the deadline.
     let running = guards(folder.path());
     drop(first);
     let second = start(folder.path(), &instance)?;

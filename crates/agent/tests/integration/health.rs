@@ -1,4 +1,4 @@
-//! Tenant health checks: login probes, their failure causes, and database statistics.
+//! Tests the health checks of tenants: login probes, the causes reported for failed probes, and database statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use crate::fixture::{TestInstance, TestTenant};
 
-/// The parts of the registry that the health check uses.
+/// Simulates the parts of the registry that the health check uses.
 #[derive(Default)]
 struct FakeRegistry {
     passwords: Mutex<BTreeMap<TenantId, String>>,
@@ -195,7 +195,7 @@ async fn an_inconclusive_check_changes_no_verdict() {
     assert!(matches!(fixture.verdict(1).await, Some(Ok(_))));
     let id = fixture.a.tenant.id.clone();
     let role = Ident::role(&id, RoleSuffix::A).quoted();
-    // A step is running on the tenant.
+    // A failed login does not count while a step is running on the tenant.
     fixture.run("postgres", format!("ALTER ROLE {role} NOLOGIN")).await;
     fixture.registry.touched.lock().insert(id.clone());
     assert!(matches!(fixture.verdict(3).await, Some(Ok(_))));

@@ -31,7 +31,7 @@ async fn start_and_stop(settings: &HostSettings) {
     host.supervisor().stop().await.unwrap();
 }
 
-/// Runs `initdb` from the same installation, and as the same OS user, as the running instance `like`.
+/// Runs `initdb`. Uses the PostgreSQL installation and the OS user of the running instance `like`.
 async fn initdb(like: &TestInstance, data_dir: &Path, superuser: &str) {
     let bin_dir = sqlx::query_scalar("SELECT setting FROM pg_config WHERE name = 'BINDIR'");
     let bin_dir: String = bin_dir.fetch_one(like.host.server()).await.unwrap();
@@ -90,7 +90,8 @@ async fn only_a_data_directory_that_the_agent_created_is_opened() {
     assert_refused(&settings, "an initdb that was interrupted").await;
     fs::rename(data.join("aside"), data.join("base/5")).unwrap();
     start_and_stop(&settings).await;
-    // PostgreSQL logs its last line after it has removed postmaster.pid.
+    // Wait for PostgreSQL's last log line, which is written after postmaster.pid is removed. The next check fails if
+    // any file changes.
     let is_complete = |log: std::io::Result<fs::DirEntry>| {
         let text = fs::read_to_string(log.unwrap().path()).unwrap();
         text.contains("database system is shut down")

@@ -1,4 +1,5 @@
-//! The integrity check finds each kind of damage, and neither disturbs a tenant nor leaves anything behind.
+//! Tests that the integrity check finds each kind of damage. The check must not disturb a tenant, or leave objects
+//! behind in its database.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -97,7 +98,7 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     assert_eq!(one.check().await.damage(), None);
     assert_eq!(one.text(objects).await, before);
 
-    // PostgreSQL still has good copies of these pages in memory.
+    // Damage the pages on disk. The check must notice, although PostgreSQL still has good copies of them in memory.
     for (relation, offset, name) in [
         ("public.note", 3 * PAGE + 4_000, "table public.note"),
         ("public.note_pkey", PAGE + 4_000, "index public.note_pkey"),
@@ -138,8 +139,8 @@ async fn each_kind_of_damage_is_named_and_the_check_leaves_nothing_behind() {
     one.run("REINDEX INDEX CONCURRENTLY public.word_pkey").await;
     assert_eq!(one.check().await.damage(), None);
 
-    // Truncate a table's file, both with and without a prior ANALYZE. `public.word` only has outdated statistics,
-    // which must not count as damage.
+    // Truncate the file of `public.cut`, both with and without a prior ANALYZE. Also give `public.word` a wrong page
+    // count in its statistics, which must not count as damage.
     for (analyze, pages) in [("ANALYZE public.cut", 10), ("ANALYZE public.cut", 0), ("", 10), ("", 0)] {
         one.run(&format!(
             "CREATE TABLE public.cut (id int PRIMARY KEY) WITH (autovacuum_enabled = off); \

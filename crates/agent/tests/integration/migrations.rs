@@ -293,7 +293,7 @@ async fn a_seed_file_that_needs_a_later_schema_version_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_interrupted_outside_a_transaction_is_not_applied_twice() {
+async fn a_file_interrupted_partway_is_not_applied_twice_even_without_a_transaction() {
     let bench = TestInstance::new().await;
     let sql = "INSERT INTO ward (name) VALUES ('east');\nCREATE INDEX CONCURRENTLY ON ward (name);\n\
                SELECT pg_sleep(600) FROM pg_roles WHERE rolname = 'slow';";

@@ -20,8 +20,8 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 
 use crate::fixture::{self, TestInstance, TestTenant};
 
-/// The view's index calls `outer_one`, which calls `inner_one` without a schema name. PostgreSQL 17 and later restrict
-/// `search_path` while they refresh a materialized view, so `outer_one` cannot find `inner_one` at that point.
+/// A materialized view that is hard to refresh. Its index calls `outer_one`, which calls `inner_one` without a schema
+/// name. PostgreSQL 17 and later restrict `search_path` during a refresh, so `outer_one` then cannot find `inner_one`.
 const SCHEMA: &str = "SET search_path = public; CREATE TABLE t (n int);
     CREATE FUNCTION inner_one(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
     CREATE FUNCTION outer_one(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN inner_one($1); END';
@@ -93,8 +93,9 @@ async fn writing_to_a_copy_needs_a_certificate_and_finishing_it_fills_materializ
         run(&mut admin, &undo.replace("{}", &name)).await;
     }
 
-    // `finish_copy` temporarily replaces the view's query in order to load the staged rows. The first attempt fails
-    // at that point, because its duplicate rows violate the view's unique index.
+    // The test puts the view's rows into a staging table. `finish_copy` loads them by temporarily replacing the
+    // view's query. The first attempt fails during that load, because its duplicate rows violate the view's unique
+    // index.
     let finish = Input::FinishCopy(FinishCopy {
         database: name.clone(),
         keep_as: format!("{tenant}_old_0123456789abcdef"),

@@ -1,4 +1,5 @@
-//! Loads a backup into a side database, with and without the catalog edits that preserve computed values.
+//! Tests loading a backup into a new database. A restore can edit the system catalogs so that generated columns and
+//! materialized views keep their backed-up values. The test runs with and without these edits.
 
 use futures::{StreamExt, stream};
 use reeve_database::backup::archive::Archive;

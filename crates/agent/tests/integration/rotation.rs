@@ -1,4 +1,5 @@
-//! Credential rotation: exactly the intended logins work at every moment, whatever the tenant does.
+//! Tests credential rotation. At every moment, the intended logins must work and all others must fail, even if the
+//! tenant interferes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -266,7 +267,7 @@ async fn a_client_that_pauses_after_authentication_is_ended_too() {
     case.undo_all().await;
 }
 
-/// Logs in slowly, over and over. Panics if a session is terminated.
+/// Logs in repeatedly with `options`, which should come from `slow_login`. Panics if a session is terminated.
 async fn keep_connecting(options: PgConnectOptions, after: Duration, stop: Arc<AtomicBool>) {
     tokio::time::sleep(after).await;
     while !stop.load(Ordering::SeqCst) {
@@ -412,7 +413,7 @@ async fn a_tenant_cannot_block_a_rotation_by_altering_its_role_repeatedly() {
     let mut case = TestTenant::onboarded(&bench).await;
     let former = prepare(&mut case).await;
     publish(&mut case);
-    // Send a verifier, as psql's `\password` does. PostgreSQL logs the statement, which would reveal a plain password.
+    // Send a SCRAM verifier, as psql's `\password` does. A plain password would end up in PostgreSQL's statement log.
     let same = postgres_protocol::password::scram_sha_256(former.password.as_bytes());
     let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::new((case, former)));
     let alterers: Vec<_> =

@@ -40,8 +40,8 @@ async fn agent_sessions_do_not_inherit_database_or_role_settings() {
     let (host, case) = (&bench.host, TestTenant::new(&bench, "ehr"));
     let id = case.tenant.id.as_str();
     for step in FORWARD {
-        // Change the settings just before the migrations. `local_preload_libraries` is skipped for the database,
-        // because only a superuser could make a database load a library.
+        // Change the settings just before the migrations. Do not set `local_preload_libraries` on the database,
+        // because only a superuser could set it there.
         if step == "migrate" {
             for (target, skipped) in [
                 (format!("DATABASE {id}"), "^local_preload|^default_table|^row_security"),

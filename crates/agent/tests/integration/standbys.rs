@@ -1,4 +1,5 @@
-//! Tests that a step which changes a login reports success only after a streaming standby has replayed the change.
+//! Tests the steps that change a login. Such a step must succeed only after the streaming standbys have replayed the
+//! change.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -205,7 +206,7 @@ async fn preparing_and_retiring_a_login_wait_for_every_standby() {
     assert!(matches!(&lags[..], [lag] if lag.name == "ward" && lag.bytes > 0), "{lags:?}");
     assert_eq!(fixture.enters_standby(&fixture.case.login).await, Err(WRONG_PASSWORD.to_owned()));
     fixture.enters_standby(&former).await.unwrap();
-    // Undoing an unpublished password does not wait for the paused standby.
+    // The undo does not wait for the paused standby, because no client has received the new password.
     undo("prepare_login", &fixture.case.context()).await.unwrap();
 
     fixture.next_login();

@@ -1,4 +1,5 @@
-//! Tests when a stream sends changes, and how it handles failures of the sink, the agent and the slot.
+//! Tests the timing of a change stream's deliveries, and how the stream handles failures of the sink, the agent and
+//! the replication slot.
 
 use reeve_local::consumer::Behaviour;
 use reeve_proto::v1::StreamState;
@@ -13,7 +14,8 @@ const SCHEMA: &str = "CREATE TABLE visits (id int PRIMARY KEY, note text);
 async fn changes_are_sent_after_replication_and_acknowledged_after_the_sink_stores_them() {
     let mut rig = Rig::new(SCHEMA).await;
 
-    // The table is larger than all buffers, so the snapshot holds its lock while it waits for the sink.
+    // The table is too large for the agent's buffers. So while the sink refuses data, the initial snapshot stalls and
+    // keeps its lock on the table.
     rig.consumer.set(Behaviour::Refuse);
     rig.until_error(StreamState::Failing, "503").await;
     rig.sql("SET lock_timeout = '25s'; ALTER TABLE visits ADD ward int DEFAULT 1").await;
@@ -54,7 +56,7 @@ async fn changes_are_sent_after_replication_and_acknowledged_after_the_sink_stor
     }
     assert_eq!(rig.replica().events.len(), replica.events.len());
 
-    // Losing the session causes no gap, but losing the slot does.
+    // Losing the replication session causes no gap in the stream, but losing the slot does.
     rig.number("SELECT count(pg_terminate_backend(active_pid, 60000)) FROM pg_replication_slots").await;
     rig.sql("DELETE FROM visits WHERE id > 10").await;
     assert!(rig.converge("a new session").await.announced("gap").is_empty());

@@ -174,7 +174,7 @@ impl Rig {
         }
     }
 
-    /// Changes the stream's tables and masking rules, as the registry does after an edit has been checked.
+    /// Changes the stream's tables and masking rules, as the registry does once it has accepted an edit to the stream.
     fn edit(&mut self, tables: &[&str], mask: Option<MaskRules>) {
         let tables = tables.iter().map(|table| format!("public.{table}")).collect();
         self.order.earlier_rules.push(StreamRules {

@@ -1,4 +1,4 @@
-//! The JetStream sink, against `nats-server`.
+//! Tests the JetStream sink against a real `nats-server`.
 
 use std::path::Path;
 
@@ -102,7 +102,7 @@ async fn jetstream_stores_each_event_once_and_in_order_even_after_rejecting_an_e
     rig.until_error(StreamState::Failing, "max_payload is 8192").await;
 }
 
-/// A JWT as `nsc` writes it.
+/// Builds a JWT in the format of `nsc`, the NATS tool for accounts and users.
 fn jwt(issuer: &KeyPair, subject: &KeyPair, nats: Value) -> String {
     let claims = json!({"jti": "test", "iat": 1, "iss": issuer.public_key(), "sub": subject.public_key(), "nats": nats});
     let header = json!({"typ": "JWT", "alg": "ed25519-nkey"});
@@ -140,7 +140,7 @@ fn operator_mode(account: &KeyPair) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_with_tls_and_credentials_files_gets_every_row_when_a_server_dies() {
+async fn a_secured_nats_cluster_receives_every_row_even_if_a_server_dies() {
     let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("Clinic").unwrap());
     let account = KeyPair::new_account();
     let write = |name: &str, text: &str| {

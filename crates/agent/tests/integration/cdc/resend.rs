@@ -29,11 +29,11 @@ fn read_rows(replica: &Replica, table: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_rewritten_table_is_resent_despite_concurrent_writes_and_crashes() {
+async fn only_the_rewritten_table_is_resent_even_with_concurrent_writes_and_crashes() {
     let mut rig = Rig::new(SCHEMA).await;
     rig.converge("the snapshot").await;
 
-    // The table's new snapshot must wait for another database's transaction.
+    // Open a transaction in another database. The new snapshot of `visits` must wait for that transaction to end.
     let mut neighbour = rig.bench.host.server().control("postgres").await.unwrap();
     run(&mut neighbour, "BEGIN; SELECT pg_current_xact_id()").await;
     rig.sql("ALTER TABLE visits ADD ward int DEFAULT 1").await;
@@ -158,7 +158,7 @@ async fn editing_the_rules_resends_only_the_affected_tables_and_keeps_the_pseudo
     assert!(visits.len() == 3001 && visits.iter().all(|row| row["note"].is_null()));
     assert!(bills[0]["payer"] == bills[1]["payer"] && bills[0]["payer"] != "first", "{bills:?}");
 
-    // The registry omits the rules from an order once the agent has them.
+    // Once the agent has the stream's rules, the registry leaves them out of later responses.
     rig.edit(&["bills"], rules("null"));
     rig.catch_up().await;
     (rig.order.rules_omitted, rig.order.tables, rig.order.mask) = (true, Vec::new(), None);

@@ -9,7 +9,7 @@ use super::Rig;
 const TOASTED: &str = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 400) n)";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_consumer_follows_migrations_and_writes_and_streaming_never_makes_them_fail() {
+async fn migrations_and_writes_succeed_on_a_streamed_database_and_reach_the_consumer() {
     let mut rig = Rig::new(&format!(
         "CREATE TABLE visits (id int PRIMARY KEY, note text, scan text, derived int GENERATED ALWAYS AS (id * 2) STORED);
          INSERT INTO visits VALUES (1, E'a\\tb\\\\N\\r\\n\\b\\f\\x0b', {TOASTED}), (2, '', NULL);
@@ -204,7 +204,7 @@ async fn child_tables_are_included_and_the_report_names_tables_that_are_not_stre
     let replica = rig.converge("the snapshot").await;
     assert_eq!(replica.tables(), ["public.a", "public.b", "public.early"]);
 
-    // Each case has the report's expected error, and how many tables are streamed afterwards.
+    // Each case has the SQL, the error that the report should show, and how many tables are streamed afterwards.
     let gone = "not streamed: public.b (there is no such table)";
     for (sql, error, tables) in [
         (
@@ -233,7 +233,7 @@ async fn child_tables_are_included_and_the_report_names_tables_that_are_not_stre
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_and_a_change_encode_alike_and_masking_covers_keys_and_before_images() {
+async fn values_are_encoded_consistently_and_masking_also_applies_to_keys_and_old_rows() {
     let mut rig = Rig::new(
         "CREATE DOMAIN amount AS numeric(40, 20);
          CREATE TABLE kinds (id int PRIMARY KEY, a amount, b float8, c date, d timestamptz, e interval, f bytea, g text[], h jsonb);

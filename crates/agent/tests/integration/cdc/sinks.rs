@@ -59,7 +59,7 @@ async fn receive(State(shared): State<Shared>, headers: HeaderMap, body: Bytes) 
     receiver.pauses.extend(waited);
     if let Some((_, status)) = receiver.limit.filter(|(limit, _)| body.len() > *limit) {
         receiver.refused += 1;
-        // Unwinding ends the connection's task without a response.
+        // If there is no status, panic. That ends the connection's task, so the client gets no response.
         return status.unwrap_or_else(|| std::panic::resume_unwind(Box::new(()))).into_response();
     }
     match receiver.pause.take() {

@@ -132,8 +132,9 @@ impl TwoTenants {
             assert_eq!(single, of_all.collect(), "after {}", seed.does);
         }
         if !before.is_empty() {
-            // `pg_hba.conf` admits every role, so only privileges separate the tenants. Only one of the violations lets
-            // tenant b in.
+            // `before` has findings only if the test has opened `pg_hba.conf` to every role. Then privileges alone
+            // separate the tenants. Tenant b must be refused by tenant a's database, unless this violation grants it
+            // access.
             let tenant_name = self.a.tenant.id.as_str();
             let entered = self.bench.enter(&self.b, &self.b.login, tenant_name).await.map(drop);
             let expected = match seed.grants_access() {
@@ -183,7 +184,7 @@ impl TwoTenants {
         }
     }
 
-    /// An executor whose registry returns the first tenant's login for every tenant.
+    /// An executor whose fake registry returns tenant a's login for every tenant.
     fn executor(&self, folder: &Path) -> Arc<StepExecutor> {
         let login = Login { slot: Slot::A, password: self.a.login.password.clone() };
         Arc::new(StepExecutor::new(
@@ -329,8 +330,8 @@ async fn a_session_in_another_tenants_database_is_found_and_ended() {
 async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
     let pair = TwoTenants::new().await;
     let (a, b) = (&pair.a, &pair.b);
-    // Reeve allows no address to connect as tenant b. The edited `pg_hba.conf` still lets b's login reach the canary
-    // database.
+    // Remove tenant b's allowlist, so that Reeve allows b no address. Then open `pg_hba.conf` by hand, so that b's
+    // login can still connect to the canary database.
     pair.host().hba().set_allowlist(&b.tenant.id, None).await.unwrap();
     pair.bench.allow_all_tenants().await;
     for sql in [
@@ -382,7 +383,7 @@ async fn forbidden_sessions_of_every_kind_are_found_and_ended() {
     let expected: BTreeSet<String> = expected.iter().map(|subject| pair.named(subject)).collect();
     pair.until_sessions(&expected).await;
 
-    // The repair terminates all of them, whether or not their role is a tenant's.
+    // The repair terminates all of these sessions, including those whose role belongs to no tenant.
     let rules = BTreeSet::from([Rule::Session, Rule::Clear]);
     repair::instance(&pair.a.hosting, &allowed(), &rules).await.unwrap();
     for tenant in pair.known() {
@@ -562,8 +563,8 @@ async fn many_findings_of_one_tenant_do_not_hide_those_of_another() {
     assert!(found.iter().all(|one| again.contains(one)), "the next round reports different findings");
 }
 
-/// A new instance has no catalog statistics, so it chooses the same query plans as a busy instance with outdated
-/// statistics.
+/// Checks the query plans of the isolation check. The test's new instance has no catalog statistics, so it chooses the
+/// same plans as a busy instance whose statistics are outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_query_scans_all_roles_for_each_membership() {
     let pair = TwoTenants::new().await;
@@ -717,7 +718,7 @@ async fn rounds_report_the_results_of_probes(pair: &TwoTenants) {
         found.any(|found| found.rule == rule && found.subject == subject)
     };
 
-    // The loop probes no tenant, so the result comes from the step `probe`.
+    // Start a loop that runs no probes of its own, so that any probe result must come from the step `probe`.
     let (checker, rounds) = start_loop(0);
     let scan = order(&pair.a, (1, "probe"), 1, Duration::from_secs(30));
     let scanned = perform(&executor, &scan).await.unwrap();

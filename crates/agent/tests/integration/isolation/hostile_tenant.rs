@@ -62,8 +62,7 @@ async fn reader(case: &TestTenant) -> PgConnection {
     reader
 }
 
-/// Runs a statement that would wait for a lock indefinitely unless it is interrupted. Returns the SQLSTATE of its
-/// error.
+/// Runs a statement that waits for a lock until something interrupts it. Returns the SQLSTATE of the resulting error.
 async fn outcome_of(case: &TestTenant, sql: &str) -> String {
     let mut locker = log_in(case, &case.login).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, run(&mut locker, sql)).await;
@@ -79,7 +78,8 @@ async fn a_session_is_terminated_for_locking_a_catalog_but_not_for_waiting_on_a_
     );
     let hostile = tenant(&bench, &hidden).await;
     let _reader = reader(&hostile).await;
-    // `CREATE RULE` runs inside a function here, so the backend's process title does not show it.
+    // `CREATE RULE` runs inside a function here, so the backend's process title does not show it. The agent must
+    // still terminate the session.
     assert_eq!(outcome_of(&hostile, "SELECT public.hidden()").await, ENDED);
 
     let neighbour = tenant(&bench, "CREATE TABLE beds (id int); INSERT INTO beds VALUES (1)").await;

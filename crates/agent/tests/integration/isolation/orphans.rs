@@ -130,8 +130,8 @@ async fn leftovers_are_kept_while_a_tenant_role_owns_objects_in_another_database
     assert_eq!(reported().await, [] as [&str; 0]);
     assert!(host.hba().allowlist_of(&id).is_none() && host.desired_logins().checksums().is_empty());
 
-    // `drop_roles` also runs when a tenant moves away, so after that step the agent only forgets the tenant. After
-    // `prove_absence`, the agent records the tenant as gone.
+    // The agent records the tenant as deleted only after `prove_absence`. After `drop_roles` it merely forgets the
+    // tenant, because that step also runs when a tenant moves to another group.
     for (step, is_gone) in [((2, "drop_roles"), None), ((3, "prove_absence"), Some(&true))] {
         let request = order(&case, step, 1, Duration::from_secs(30));
         let reported = perform(&executor, &request).await.unwrap();

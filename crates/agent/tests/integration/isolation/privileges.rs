@@ -1,4 +1,4 @@
-//! Privileges alone keep each tenant in its own database, even when `pg_hba.conf` admits everyone.
+//! Tests that privileges alone keep each tenant in its own database, even when `pg_hba.conf` admits everyone.
 
 use std::process::{Command, Output};
 
@@ -95,7 +95,7 @@ async fn a_tenant_cannot_take_a_base_backup_and_a_login_with_replication_is_repo
     run(&bench, "postgres", alter("NOREPLICATION")).await;
     refused();
 
-    // A login that does not work proves nothing about isolation, so the probe fails.
+    // With a wrong password, refused connections prove nothing about isolation. So the probe must fail.
     case.login.password = random_password();
     let unproved = case.forward("probe").await.unwrap_err();
     assert_eq!(unproved.code(), "28P01", "{unproved}");

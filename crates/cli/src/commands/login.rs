@@ -31,7 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub struct Login {
     /// The context to write
     ///
-    /// The default is the current context if `reeve login` created it. Otherwise a separate context is written.
+    /// The default is the current context, if an earlier `reeve login` created that context. Otherwise a separate
+    /// context is written.
     #[arg(long, value_name = "CONTEXT")]
     name: Option<String>,
     /// Print the URL of the sign-in page, but do not start a browser
@@ -68,7 +69,8 @@ pub async fn run(args: Login, session: &Session) -> Result<(), Failure> {
     Credentials::from_pem(&finished.certificate_chain_pem, &own.key_pem, &roots)
         .map_err(|error| Failure::error("the registry's certificate is refused", error.to_string()))?;
     let [cert, key, ca] = files_of(&target.dir);
-    // Write the certificate first. A later login overwrites the folder only if it finds an SSO certificate there.
+    // Write the certificate first, so that an interrupted login can be repeated. A login overwrites existing files
+    // only if the folder holds a certificate from an earlier login.
     for (path, text) in [
         (&cert, finished.certificate_chain_pem.as_str()),
         (&key, own.key_pem.as_str()),

@@ -28,7 +28,7 @@ enum Verb {
         after_help = "Examples:\n  reeve op get op_0123456789abcdef\n  reeve op get op_0123456789abcdef -o json"
     )]
     Get(OperationArg),
-    /// Show each change of an operation until it ends
+    /// Show an operation's progress until the operation ends
     #[command(
         after_help = "Examples:\n  reeve op watch op_0123456789abcdef\n  reeve op watch op_0123456789abcdef -q -o jsonl"
     )]

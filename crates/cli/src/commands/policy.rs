@@ -78,10 +78,10 @@ struct CheckArgs {
     /// The tenant's slug or id [default: the fleet]
     #[arg(long)]
     tenant: Option<String>,
-    /// Check for this person or service instead of you
+    /// Check the access of this person or service, instead of your own
     #[arg(long)]
     principal: Option<String>,
-    /// Assume membership of this group at the identity provider; may be repeated
+    /// Assume that the principal is in this identity provider group; may be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Assume this source address

@@ -1,4 +1,4 @@
-//! Checks of this machine that run before a node or an agent is installed. No check changes anything.
+//! Checks this machine before a node or an agent is installed. The checks change nothing.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_is_in_use_is_named_with_its_flag() {
+    fn the_error_for_a_port_in_use_names_the_flag_that_sets_the_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let failure = port(listener.local_addr().unwrap(), "--postgres-port").unwrap_err();
         assert_eq!(failure.exit, Exit::Conflict);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_judged_by_the_folders_above_it() {
+    fn access_to_a_missing_folder_depends_on_its_parent_folders() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
         assert!(writable(&dir.path().join("new/store")).is_ok());

@@ -18,8 +18,8 @@ use super::process::systemctl;
 use crate::failure::Failure;
 
 const NODE_FOLDERS: [&str; 2] = ["audit", reeve_domain::backup::registry::FOLDER];
-/// The agent's subfolders. Their presence is taken as proof that the store is mounted, so this module leaves it to the
-/// agent to create them.
+/// The agent's subfolders. This module must not create them, because Reeve takes their presence as proof that the
+/// store is mounted.
 const AGENT_FOLDERS: [&str; 3] = ["instances", "keys", "tenants"];
 /// The folders that the systemd units hide from the services, or make read-only.
 const PROTECTED: [&str; 9] =
@@ -103,14 +103,14 @@ fn holds_only_a_store(folder: &Path) -> bool {
     entries.all(|entry| entry.file_name().to_str().is_some_and(is_ours))
 }
 
-/// Makes a user the owner of a folder and its content. The content needs this too, because it may have been written by
-/// another machine with different user ids.
+/// Makes a user the owner of a folder and its content. The content is included because another machine with different
+/// user ids may have written it.
 fn give(folder: &Path, (uid, gid): (u32, u32)) -> anyhow::Result<()> {
     if fs::symlink_metadata(folder)?.uid() == uid {
         return Ok(());
     }
-    // `chown -R -P` follows no symbolic link, and changes the folder itself last. So if it is interrupted, the next
-    // call still sees the old owner above and runs `chown` again.
+    // `chown -R -P` follows no symbolic link, and changes the folder itself last. So if `chown` is interrupted, the
+    // folder still has its old owner, and the next call runs `chown` again.
     let output = Command::new("chown").args(["-R", "-P", &format!("{uid}:{gid}")]).arg(folder).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{}", errors.lines().next().unwrap_or_default());

@@ -505,7 +505,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_normalised_and_get_their_port() {
+    fn a_host_is_normalised_and_combined_with_a_port() {
         for (typed, meant) in [
             (" N1.Example. ", "n1.example:7400"),
             ("10.0.0.1", "10.0.0.1:7400"),

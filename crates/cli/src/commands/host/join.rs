@@ -209,7 +209,8 @@ struct Host {
 }
 
 impl Host {
-    /// Takes the existing configuration, or makes one from `settings`. Also returns whether the configuration is new.
+    /// Reads the existing configuration, or builds a new one from `settings`. Also returns whether the configuration
+    /// is new.
     fn new(layout: &Layout, settings: &Table) -> Result<(Host, bool), Failure> {
         let program = layout.program()?;
         let existing = existing_config(&layout.config, settings)?;
@@ -247,8 +248,8 @@ impl Host {
         let data_dir = self.path("data_dir")?;
         let (Role::Agent { token, .. } | Role::ExternalAgent { token, .. }) = role else {
             let has = |name: &str| data_dir.join(name).exists();
-            // A node that joined has the file `node_id`. A node from `cluster init` has only `owner.json`. An
-            // interrupted join can leave `owner.json` too, but it also leaves `join.key`.
+            // A node that joined has the file `node_id`. A node that `cluster init` created has `owner.json` instead.
+            // An interrupted join can also leave `owner.json`, and is recognised by its leftover `join.key`.
             return Ok(has("node_id") || has("owner.json") && !has("join.key"));
         };
         let [cert, key, ca] =
@@ -264,9 +265,9 @@ impl Host {
         Ok(identity.load().is_ok() && !identity.has_expired())
     }
 
-    /// If the data directory holds no PostgreSQL instance, checks that the agent may create one. A group's primary may
-    /// not, because it must not rejoin with an empty data directory. The check also fails if the address or port is
-    /// unavailable. It runs before the join uses up the token.
+    /// If the data directory has no PostgreSQL instance, checks that the agent may create one there. The check fails
+    /// if the agent is already its group's primary, because a primary must not rejoin without its data. It also fails
+    /// if the address or port is unavailable. It runs before the join uses up the token.
     fn check_postgres(&self, role: &Role) -> Result<(), Failure> {
         let Role::Agent { is_primary, .. } = role else {
             return Ok(());

@@ -46,8 +46,8 @@ const TOKEN_TTL: Duration = Duration::from_secs(600);
 const STARTING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
 
-// `ExternalArgs` declares conflicts with the clap ids `allow` and `port`, which it expects to be PostgreSQL settings.
-// So the field `port` is `--postgres-port`, and the field for `--port` is named `base_port`.
+// The flag for an external server conflicts with the clap ids `allow` and `port` (see `ExternalArgs`). The id `port`
+// must therefore mean PostgreSQL's port. So the field `port` holds `--postgres-port`, and `base_port` holds `--port`.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
     /// The name or IP address at which others reach this machine; by default its host name
@@ -58,7 +58,7 @@ pub(crate) struct MachineArgs {
     /// The default is HOST if HOST is an IP address, and otherwise all addresses.
     #[arg(long, value_name = "IP", help_heading = HEADING)]
     bind: Option<IpAddr>,
-    /// The networks from which clients may connect to PostgreSQL; this machine always may
+    /// The networks from which clients may connect to PostgreSQL, besides this machine
     #[arg(long, value_delimiter = ',', value_parser = invite::cidr, value_name = "CIDRS", help_heading = HEADING)]
     allow: Vec<Cidr>,
     /// The node's port for clients and agents
@@ -374,7 +374,7 @@ impl Machine {
         }
     }
 
-    /// `--allow`, and the addresses from which this machine connects to itself. `reeve psql` needs those addresses.
+    /// Returns the networks of `--allow` plus this machine's own addresses, so that `reeve psql` can connect from here.
     fn allowlist(&self) -> Vec<Cidr> {
         let targets = checks::resolve(&self.host).unwrap_or_default();
         let sources = targets.iter().filter_map(|target| source_address(*target));
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_follow_from_the_host_and_one_port() {
+    fn the_addresses_are_derived_from_the_host_and_the_base_port() {
         for (host, listen, peer, agent) in [
             ("db7.example", "0.0.0.0:8400", "db7.example:8401", "db7"),
             ("localhost", "127.0.0.1:8400", "localhost:8401", "localhost"),
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn data_without_a_configuration_is_found_and_a_second_command_is_kept_out() {
+    fn leftover_data_is_detected_and_the_lock_blocks_a_second_command() {
         let dir = tempfile::tempdir().unwrap();
         let machine = machine(dir.path(), "127.0.0.1");
         fs::create_dir_all(dir.path().join("node/lost+found")).unwrap();

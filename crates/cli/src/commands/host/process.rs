@@ -67,7 +67,7 @@ impl<'a> Detached<'a> {
     }
 
     /// Whether the process in the pid file was started with this service's configuration file. Checking only the pid
-    /// is not enough, because another program may have reused it.
+    /// is not enough, because another program may have reused the pid.
     pub(super) fn is_running(&self) -> bool {
         let pid = fs::read_to_string(&self.pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
         let arguments = pid.and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok()).unwrap_or_default();

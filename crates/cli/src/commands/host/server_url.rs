@@ -8,7 +8,7 @@ use reeve_database::conninfo::{self, ConnInfo};
 
 use super::invite::host;
 
-/// Parameters that providers' consoles add. They are ignored, because the agent sets its own values.
+/// Parameters that cloud providers add to their URLs. They are ignored, because the agent sets its own values.
 const UNUSED: [&str; 6] = [
     "application_name",
     "channel_binding",
@@ -25,7 +25,7 @@ pub struct ServerUrl {
     pub user: Option<String>,
     /// The value of the `sslrootcert` parameter.
     pub ca_file: Option<PathBuf>,
-    /// The names of the address's parts that are ignored. They are shown to the user.
+    /// The names of the ignored parts of the address. They are shown to the user.
     pub unused: Vec<&'static str>,
 }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_formats_that_provider_consoles_show_are_parsed() {
+    fn the_address_formats_of_cloud_providers_are_parsed() {
         for (typed, host, port, user) in [
             ("postgres://admin@db.example:6000", "db.example", Some(6000), Some("admin")),
             (" 'PostgreSQL://Admin:@DB.example./' ", "db.example", None, Some("Admin")),

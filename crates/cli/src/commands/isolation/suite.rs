@@ -130,7 +130,7 @@ fn open_findings(report: &Report) -> Vec<Case> {
     cases
 }
 
-/// Scans one tenant. A scan that cannot run becomes an unproved case; only Ctrl-C stops the suite.
+/// Scans one tenant. If the scan cannot run, the case gets the verdict `Unproved`. Only Ctrl-C stops the suite.
 async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure> {
     let began = Instant::now();
     let scanned = scan_one(&tenant, SchedulingArgs::queued(), reeve_client::request_id(), session).await;
@@ -143,8 +143,8 @@ async fn scanned_case(tenant: String, session: &Session) -> Result<Case, Failure
 }
 
 /// Converts a scan to the verdict of its case. The case passes if the scan succeeded, and fails if the scan reported a
-/// leak or a finding. The case is unproved if the scan failed for another reason, or skipped the check for escapes
-/// from the tenant's database.
+/// leak or a finding. The case is unproved if the scan failed for another reason. It is also unproved if the scan did
+/// not check whether the tenant can escape from its database.
 fn verdict_of(scan: Scan) -> (Verdict, Vec<String>) {
     let why = format!("{} {}", scan.reason, scan.detail).trim().to_owned();
     let skipped = scan.proof.iter().find(|line| line.contains(ESCAPES_NOT_CHECKED));

@@ -68,7 +68,7 @@ struct Rotate {
     /// Each group begins a new archive, with a new base backup.
     #[arg(long)]
     wal: bool,
-    /// Replace every tenant's backup key, for the backups that are taken from now on
+    /// Replace every tenant's backup key; only later backups use the new keys
     #[arg(long)]
     backups: bool,
     #[command(flatten)]

@@ -46,7 +46,7 @@ pub(super) struct Provider {
     ca_file: Option<PathBuf>,
     /// Like --ca-file, but the path of a PEM file on every node
     ///
-    /// The nodes read the file for each call to the provider, so you can replace the file later.
+    /// The nodes reread the file before each call to the provider, so you can replace the file later.
     #[arg(long, value_name = "PATH", conflicts_with = "ca_file")]
     node_ca_file: Option<String>,
     /// How the nodes log in to the provider

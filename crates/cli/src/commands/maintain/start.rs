@@ -87,7 +87,7 @@ pub struct Check {
     common: Common,
 }
 
-/// The flags that select the tenants, and set how many are processed at once.
+/// The flags that select the tenants and limit how many tenants are processed at once.
 #[derive(Debug, Args)]
 #[command(group(
     ArgGroup::new("selection").required(true).multiple(true).args(["tenants", "all", "groups", "regions", "label", "channel"])

@@ -24,7 +24,7 @@ pub struct Run {
     failed: u32,
     cancelled: u32,
     deleted: u32,
-    /// At most 1,000 tenants. Those that need attention come first.
+    /// Holds at most 1,000 tenants. Tenants that need attention come first.
     tenants: Vec<Tenant>,
     actor: String,
     create_time: String,

@@ -83,8 +83,8 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Splits the agent's output into its "not checked" lines and all other lines, and returns both lists. Prints the "not
-/// checked" lines as a warning, even with --quiet.
+/// Splits the agent's output into the lines that start with `NOT_CHECKED` and all other lines, and returns both lists.
+/// Prints the first list as a warning, even with --quiet.
 pub fn warn_of_unchecked<'a>(
     session: &Session,
     lines: impl Iterator<Item = &'a str>,

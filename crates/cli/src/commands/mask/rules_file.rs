@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_in_the_error() {
+    fn the_error_names_the_mistake() {
         for (text, message) in [
             ("[tables.'a.b']\nc = 'kep'", "a.b.c: a rule is"),
             ("[tables.'a.b']\nc = { fake = 'name', shift = 3 }", "a.b.c: a rule is"),

@@ -124,8 +124,8 @@ pub async fn run(args: Pool, session: &Session) -> Result<(), Failure> {
     ended
 }
 
-/// Re-executes this program without the `PG*` variables, which are meant for the application. Otherwise sqlx would
-/// apply them to the connection to PgBouncer's admin console, and sqlx has no way to override some of them.
+/// Re-executes this program without the `PG*` variables, which are meant for the application. Otherwise sqlx would use
+/// those variables when it connects to PgBouncer's admin console. Some of the variables cannot be overridden in sqlx.
 fn restart_without_libpq_variables() -> Result<(), Failure> {
     let (libpq, others): (Vec<_>, Vec<_>) =
         env::vars_os().partition(|(name, _)| name.as_encoded_bytes().starts_with(b"PG"));

@@ -45,8 +45,8 @@ pub(super) struct Installation {
 /// A running PgBouncer. Dropping it kills the process.
 pub(super) struct Process {
     child: Child,
-    /// This field must come before `_watchdog_input`, because fields are dropped in order. Otherwise the watchdog
-    /// would see its input close, and would remove PgBouncer's files.
+    /// Fields are dropped in order, so this field must come before `_watchdog_input`. The watchdog is then killed
+    /// before its input closes, and does not remove PgBouncer's files.
     _watchdog: Child,
     _watchdog_input: io::PipeWriter,
 }

@@ -27,7 +27,7 @@ const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);
 const FAILING_MAX: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const LOGINS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for pending logins to finish, before a tenant is paused for a move's switch. The wait is short,
+/// How long to wait for pending logins before pausing a tenant for the switch of an online move. The wait is short,
 /// because the pause must begin before the old server closes the tenant's connections.
 const SWITCH_LOGINS_TIMEOUT: Duration = Duration::from_millis(200);
 const LOGINS_POLL: Duration = Duration::from_millis(10);
@@ -80,7 +80,7 @@ impl Link {
     }
 
     /// Reports the tenants that have begun a switch, so that the supervisor pauses them before the file is written.
-    /// This method never ends a pause. `publish` ends it, once the file has the tenant's new address.
+    /// This method never resumes a tenant. `publish` resumes the tenant once the file has the tenant's new address.
     pub fn hold(&self, serving: &[&v1::Resolution]) {
         self.routes.send_if_modified(|routes| {
             let mut has_changed = false;
@@ -250,8 +250,8 @@ impl Follower<'_> {
         for (slug, target) in &routes.targets {
             let is_loaded = databases.get(slug).is_some_and(|database| database.target == *target);
             ensure!(is_loaded, "it has not loaded the tenant {slug}");
-            // A tenant that has finished a move's switch is not added to `moved`, because the old server has already
-            // closed that tenant's connections.
+            // Track the tenant's connections to its former primary, except after the switch of an online move. In a
+            // switch, the old server has already closed those connections.
             let has_switched = self.loaded.switching.contains(slug);
             let before = self.loaded.targets.get(slug).filter(|_| !has_switched);
             if before.is_some_and(|before| (&before.host, before.port) != (&target.host, target.port)) {

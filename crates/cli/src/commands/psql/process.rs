@@ -14,7 +14,7 @@ use crate::connect::servers::CONNECT_TIMEOUT_S;
 use crate::failure::Failure;
 
 /// The `PG*` variables that psql inherits. Every other `PG*` variable is removed, because it could select another
-/// server or weaken TLS. Variables that future libpq versions add are therefore removed too.
+/// server or weaken TLS. An allowlist also covers any variable that a future libpq version adds.
 const INHERITED: [&str; 9] = [
     "PGAPPNAME",
     "PGCLIENTENCODING",
@@ -32,8 +32,8 @@ pub(super) fn exec(login: &Login, arguments: &[OsString]) -> Failure {
     not_started(command(login, arguments).exec())
 }
 
-/// Runs psql, and returns its exit code. This process survives the signals that end psql, so that it can release the
-/// login.
+/// Runs psql, and returns its exit code. SIGTERM and SIGHUP are forwarded to psql and do not end this process, so that
+/// the caller can still release the temporary login.
 pub(super) async fn run(login: &Login, arguments: &[OsString]) -> Result<i32, Failure> {
     // Ignore Ctrl-C here. The terminal also sends it to psql, which cancels its statement and keeps running.
     let _interrupt = signal(SignalKind::interrupt()).map_err(not_started)?;

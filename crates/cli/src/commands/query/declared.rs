@@ -11,8 +11,9 @@ const CHARS_MAX: usize = 7_000;
 
 /// The masked statement, followed by the SHA-256 of the original.
 ///
-/// Constants, and names that are not in `known`, are masked because they may identify a patient. The digest makes an
-/// approval valid for only this statement. The digest is in an SQL comment, which the audit log omits.
+/// Constants, and names that are not in `known`, are masked because they may be personal data. Different statements
+/// can look the same after masking, so the digest ties an approval to this exact statement. The digest is in an SQL
+/// comment, which the audit log omits.
 pub(super) fn text(statement: &str, known: &Allowlist) -> String {
     let masked = mask(statement, known);
     let mut shown: String = masked.chars().take(CHARS_MAX).collect();
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_that_are_masked_alike_still_get_different_texts() {
+    fn the_digest_distinguishes_statements_that_look_the_same_after_masking() {
         let text = |statement: &str| text(statement, &Allowlist::default());
         assert_ne!(text("select 1 limit 0"), text("select 1 limit 10000"));
         let long = |table: &str| text(&format!("select {} from {table}", "*".repeat(CHARS_MAX)));

@@ -80,7 +80,8 @@ pub(super) async fn run(
         .options([
             ("statement_timeout", limit.as_millis().to_string().as_str()),
             ("default_transaction_read_only", "on"),
-            // `declared::text` assumed this setting when it masked the statement's strings.
+            // `declared::text` masks the statement for the audit log, and assumes this setting when it parses string
+            // literals.
             ("standard_conforming_strings", "on"),
             ("client_connection_check_interval", "1s"),
         ])

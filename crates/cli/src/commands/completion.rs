@@ -86,7 +86,7 @@ fn pages(command: &Command, dir: &Path) -> io::Result<usize> {
 }
 
 fn page(command: &Command) -> io::Result<Vec<u8>> {
-    // This function renders the `after_help` text itself, to keep the line breaks of the examples in that text.
+    // Render the `after_help` text by hand, so that its examples keep their line breaks.
     let behind = command.get_after_long_help().or(command.get_after_help());
     let behind = behind.map(ToString::to_string).unwrap_or_default();
     let man = Man::new(command.clone()).source(concat!("reeve ", env!("CARGO_PKG_VERSION")));

@@ -159,8 +159,8 @@ async fn list(session: &Session, tenant: String) -> Result<Vec<Login>, Failure> 
     Ok(listed.logins.into_iter().map(Login::from).collect())
 }
 
-/// Revokes a login. Anyone may release their own login without a permission, so this function tries a release first.
-/// If the login is not the caller's own, it calls `RevokeLogin`.
+/// Ends a login. Tries `ReleaseLogin` first, which needs no permission but works only for the caller's own login.
+/// Falls back to `RevokeLogin` for another user's login.
 async fn revoke(session: &Session, id: &str, validate_only: bool) -> Result<(), Failure> {
     if !validate_only {
         match personal::release(session, id).await {

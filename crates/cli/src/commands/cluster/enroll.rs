@@ -125,7 +125,8 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Enrolls and writes the identity's files. Until [`remove_request`] is called, a retry may use the same token.
+/// Enrolls with `token`, then writes the identity's files to `dir`. The signing request stays on disk until
+/// [`remove_request`] is called, so a retry can send the same request with the same token.
 async fn enroll_into(
     dir: &Path,
     nodes: &[String],
@@ -153,7 +154,7 @@ fn remove_request(dir: &Path) -> Result<(), Failure> {
 
 /// The nodes to contact: from --nodes, or else from the existing context `name`, or else from the current context.
 fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
-    // Always read the context file first, so that a broken file fails before the token is spent.
+    // Read the context file even if --nodes is given, so that a broken file is reported before the token is used.
     let replaced = Contexts::load(&context_file::path()?)?.contexts.remove(name);
     if !session.nodes().is_empty() {
         return Ok(session.nodes().to_vec());
@@ -165,8 +166,8 @@ fn seeds(session: &Session, name: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Saves the context, and returns its name and whether it is now the current context. If a service's context would
-/// overwrite a person's context, the service's name is appended to `name` to avoid that.
+/// Saves the context. Returns the name under which it was saved, and whether it is the current context. A service's
+/// context never overwrites a person's context: if the names clash, the service's name is appended to `name`.
 fn save_context(mut name: String, context: Context, kind: &Kind) -> Result<(String, bool), Failure> {
     let path = context_file::path()?;
     let mut contexts = Contexts::load(&path)?;
@@ -197,8 +198,8 @@ fn read_token(file: &Path) -> Result<JoinToken, Failure> {
     JoinToken::parse(&text).map_err(|error| bad(&error))
 }
 
-/// Fails if enrolling would overwrite unrelated certificates in `dir`. If `dir` holds a private key, the check is left
-/// to [`request`].
+/// Fails if enrolling would overwrite unrelated certificates in `dir`. Checks nothing if `dir` holds a private key,
+/// because [`request`] then decides whether the existing identity may be replaced.
 fn refuse_foreign_certificates(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
     let [cert, key, ca] = files_of(dir);
     if key.exists() {

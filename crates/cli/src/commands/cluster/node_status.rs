@@ -23,7 +23,7 @@ pub struct ClusterView {
     pub now: SystemTime,
     /// Certificates of people, services and agents. Only `cluster check` fetches them.
     pub holders: Vec<super::check::expiry::Holder>,
-    /// Problems of groups. Only `cluster check` looks for them.
+    /// Alarms about PostgreSQL groups. Only `cluster check` collects them.
     pub group_alarms: Vec<super::check::alarms::Alarm>,
     pub key_alarms: Vec<super::check::alarms::Alarm>,
 }
@@ -45,9 +45,8 @@ impl ClusterView {
     async fn taken(session: &Session, question: v1::GetClusterRequest) -> Result<ClusterView, Failure> {
         let mut client = session.api()?.cluster();
         let first = client.get_cluster(session.ask(stale())).await?.into_inner();
-        // Renew the caller's certificate if renewal is due. Two commands need this. `status --watch` can run for
-        // longer than a certificate is valid. `check` should warn about the caller's certificate only if renewal
-        // fails.
+        // Renew the caller's certificate if renewal is due. Otherwise the certificate could expire during a long
+        // `cluster status --watch`, and `cluster check` would warn about a certificate that can simply be renewed.
         if first.vitals.as_ref().is_some_and(|stats| stats.hears_quorum) {
             drop(session.renew().await);
         }
@@ -104,8 +103,8 @@ impl ClusterView {
         self.response(node)?.vitals.as_ref()
     }
 
-    /// The leader's id, taken from `best`. Returns `None` if the node that sent `best` is not in contact with a
-    /// quorum, because such a node may still report a leader that is gone.
+    /// The leader's id according to the response in `self.best`. Returns `None` if the responding node is not in
+    /// contact with a quorum, because such a node may still report a leader that is gone.
     pub fn leader(&self) -> Option<u64> {
         let hears_quorum = self.best.vitals.as_ref().is_some_and(|stats| stats.hears_quorum);
         (hears_quorum && self.best.leader_id > 0).then_some(self.best.leader_id)

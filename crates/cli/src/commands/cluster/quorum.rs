@@ -38,8 +38,8 @@ pub async fn explain(failure: Failure, session: &Session) -> Failure {
     };
     let mut explained = Failure::new(Exit::Unavailable, "the registry has no leader", why).fix(fix);
     explained.reason = Some(ErrorReason::NoLeader);
-    // Keep the original message, because it names the action that failed. The exception is the generic message for
-    // `Unavailable`, which names no action.
+    // If the original message names the action that failed, keep it as context. The generic message for `Unavailable`
+    // names no action, so it is dropped.
     let without_context = Failure::from(tonic::Status::unavailable(""));
     match failure.what == without_context.what {
         true => explained,

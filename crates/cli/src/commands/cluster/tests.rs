@@ -1,4 +1,4 @@
-//! Tests of the status output, alarms and checks that are derived from nodes' responses.
+//! Tests the output of `cluster status` and `cluster check`, using simulated responses from the nodes.
 
 use std::time::{Duration, SystemTime};
 
@@ -116,7 +116,7 @@ fn a_backup_is_reported_overdue_only_after_a_node_has_listed_the_backup_store() 
 }
 
 #[test]
-fn automatic_backups_are_reported_if_they_are_missing_or_if_changes_have_waited() {
+fn missing_or_overdue_automatic_backups_raise_an_alarm() {
     let reported = |status: Option<v1::RegistryBackupStatus>, backup_store_needed: bool| {
         let change = |_, response: &mut v1::GetClusterResponse| {
             let stats = response.vitals.as_mut().unwrap();
@@ -292,7 +292,7 @@ fn the_report_marks_passed_checks_and_suggests_fixes_for_failed_checks() {
 }
 
 #[test]
-fn damage_is_reported_for_a_day_and_fails_the_check_if_it_cannot_be_repaired() {
+fn disk_damage_is_reported_for_a_day_and_only_unrepairable_damage_fails_the_check() {
     let damaged = |part: &'static str, hours: i64| {
         let change = move |id: u64, response: &mut v1::GetClusterResponse| {
             let damage = v1::vitals::Damage { part: part.into(), found_time: at(NOW - hours * 3_600) };

@@ -1,4 +1,4 @@
-//! Output for the compliance report: a table, JSON, and a page to print.
+//! Output for the compliance report: a table, JSON, and a printable HTML page.
 
 use std::fmt;
 

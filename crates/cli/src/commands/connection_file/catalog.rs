@@ -115,9 +115,9 @@ fn is_wanted(tenant: &v1::Resolution, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(is_named)
 }
 
-/// A resolution has no primary while the tenant's group elects a new primary, or while the tenant switches to another
-/// group. In those cases, this function fills in the last known primary. The tenant then stays in the connection file,
-/// and libpq can find the next primary among the hosts that the file lists.
+/// Fills in the tenant's last known primary while the primary is changing. The registry sends no primary during an
+/// election, or while the tenant switches to another group. Keeping the old address keeps the tenant in the connection
+/// file, so libpq can find the next primary among the hosts that the file lists.
 fn keep_primary(mut resolution: v1::Resolution, known: &BTreeMap<String, v1::Resolution>) -> v1::Resolution {
     if resolution.changing_primary {
         resolution.write = known.get(&resolution.tenant_id).and_then(|known| known.write.clone());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn tenants_appear_when_the_listing_completes_and_follow_changes() {
+    fn the_catalog_is_filled_by_a_complete_listing_and_updated_by_deltas() {
         let mut roll = TenantCatalog::default();
         roll.begins();
         for one in
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switching_tenant_stays_listed_only_if_its_old_address_is_known() {
+    fn a_tenant_that_is_switching_groups_is_listed_only_if_its_old_address_is_known() {
         let held = |slug| v1::Resolution {
             write: None,
             changing_primary: true,

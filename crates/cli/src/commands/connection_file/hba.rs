@@ -8,7 +8,7 @@ use std::fmt::Write;
 use reeve_client::v1;
 use sha2::{Digest, Sha256};
 
-/// The start of the first line. It is followed by a checksum of the rules, which reveals manual edits.
+/// The start of the file's first line. The rest of the line is a checksum of the rules, used to detect manual edits.
 const HEADER: &str = "# Written by `reeve pgbouncer-ini`; change it with --user. ";
 /// The wildcard in `--user NAME=*`. It matches every tenant in the file.
 const EVERY_TENANT: &str = "*";
@@ -47,7 +47,7 @@ impl User {
     }
 }
 
-/// Renders the rules. If `users` is empty, each tenant is open to the user whose name is the tenant's slug.
+/// Renders the rules. If `users` is empty, each tenant gets one allowed user, whose name is the tenant's slug.
 pub fn render(users: &[User], tenants: &[&v1::Resolution]) -> String {
     // Allow every user on PgBouncer's admin database. This is safe, because PgBouncer itself restricts that database
     // to `admin_users` and `stats_users`.

@@ -116,7 +116,7 @@ struct ServingTenant<'a> {
 pub(crate) struct FileFormat {
     pub head: fn(&Path) -> String,
     entry: fn(&ServingTenant<'_>, &Path) -> Result<String, UnsupportedValue>,
-    /// Whether an existing file holds only what this command writes.
+    /// Whether all of an existing file's content was written by this command.
     is_ours: fn(&str) -> bool,
 }
 

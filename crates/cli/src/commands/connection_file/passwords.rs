@@ -1,4 +1,5 @@
-//! Fetches the passwords for a connection file, and tracks which credential versions to acknowledge.
+//! Fetches the passwords for a connection file, and acknowledges their versions to the registry. Acknowledging version
+//! N of a tenant's credential means that the versions before N are no longer in use.
 //!
 //! Until a tenant's new password has been fetched, the file keeps the previous one, which still works.
 
@@ -20,7 +21,7 @@ const RELEASE_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The most recently fetched password of each tenant.
 pub struct Passwords {
-    /// Identifies the connection file to the registry. It stays the same when the process restarts.
+    /// The id by which the registry knows this connection file. The id stays the same when the process restarts.
     instance: String,
     held: BTreeMap<String, CachedPassword>,
     written: BTreeMap<String, WrittenVersion>,
@@ -37,8 +38,8 @@ struct CachedPassword {
 /// A credential version that was written to the file.
 struct WrittenVersion {
     version: u64,
-    /// After this time, connections are assumed to have stopped using older versions. `None` until the program that
-    /// reads the file has reloaded the file.
+    /// After this time, connections are assumed to have stopped using older versions. `None` until the file's reader,
+    /// such as PgBouncer, has reloaded the file.
     drained: Option<Instant>,
     is_acknowledged: bool,
 }
@@ -48,17 +49,17 @@ impl Passwords {
         Passwords { instance, held: BTreeMap::new(), written: BTreeMap::new(), fetched: BTreeMap::new() }
     }
 
-    /// Returns a resolution of the tenant together with the matching password. If the password for `of` has been
-    /// fetched, the resolution is `of`. Otherwise it is the tenant's previous resolution.
+    /// Returns the given resolution and its password. If that password has not been fetched yet, returns the tenant's
+    /// previous resolution and password instead.
     pub fn fitting<'a>(&'a self, of: &'a v1::Resolution) -> Option<(&'a v1::Resolution, &'a str)> {
         let held = self.held.get(&of.tenant_id)?;
         let fitting = if held.fits(of) { of } else { &held.of };
         Some((fitting, held.password.as_str()))
     }
 
-    /// Fetches the missing passwords. If a tenant's credential or state in the registry no longer matches its entry in
-    /// `serving`, the tenant is skipped, because the watch will deliver a new entry. If a request fails, the other
-    /// requests still finish, and then the first error is returned.
+    /// Fetches the missing passwords. A tenant is skipped if its resolution in `serving` turns out to be outdated,
+    /// because the caller's watch will deliver a new resolution. If a request fails, the other requests still finish,
+    /// and then the first error is returned.
     pub async fn fetch(
         &mut self,
         api: &Api,
@@ -103,8 +104,8 @@ impl Passwords {
         }
     }
 
-    /// Sets `drained` for each tenant whose new entry has been loaded by the program that reads the file.
-    /// `is_current` takes a tenant's slug, and returns whether the program has loaded that tenant's entry.
+    /// Records `drained` as the time when connections will have stopped using the old passwords. Applies only to
+    /// tenants whose new entry has been loaded by the file's reader. `is_current` checks that, given a tenant's slug.
     pub fn settled(&mut self, drained: Instant, is_current: impl Fn(&str) -> bool) {
         for (tenant, written) in &mut self.written {
             if written.drained.is_none()
@@ -118,7 +119,8 @@ impl Passwords {
     /// Reports to the registry that the file's passwords are no longer in use. Acknowledging version N means that all
     /// versions before N are unused. So for each tenant, this method acknowledges the newest fetched version plus one.
     ///
-    /// Errors are ignored. At worst, the next rotation waits until its grace period expires.
+    /// Errors are ignored. Without the acknowledgement, the next password rotation just waits until its grace period
+    /// expires.
     pub async fn release(&self, api: &Api, session: &Session) {
         let calls = stream::iter(&self.fetched).map(async |(tenant, version)| {
             let request = v1::AcknowledgeCredentialRequest {
@@ -162,7 +164,8 @@ impl CachedPassword {
     }
 }
 
-/// Fetches one password. Returns `None` if the tenant's credential or state no longer matches the resolution `of`.
+/// Fetches one password. Returns `None` if the given resolution is outdated, because the tenant's credential or state
+/// has changed.
 async fn ask(
     api: &Api,
     session: &Session,

@@ -13,9 +13,9 @@ const FIRST_LINE: &str =
 /// The format of a `[databases]` section.
 pub const SHAPE: FileFormat = FileFormat { head, entry, is_ours };
 
-/// The TLS and authentication settings appear only as comments, for the operator to copy into `pgbouncer.ini`.
-/// Setting them in the included file would need a second `[pgbouncer]` section, which would reset the settings of the
-/// first section.
+/// Renders the file's header. The TLS and authentication settings appear only as comments, for the operator to copy
+/// into `pgbouncer.ini`. Setting them here would need a second `[pgbouncer]` section, and a second section would reset
+/// the settings that the operator made in the first.
 fn head(ca: &Path) -> String {
     format!(
         "{FIRST_LINE};; server_tls_sslmode = verify-full\n;; server_tls_ca_file = {}\n\

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn files_written_by_this_or_the_previous_release_are_recognised_until_they_are_edited() {
+    fn only_unedited_files_from_this_or_the_previous_release_are_recognised() {
         let last_ini =
             ";; Written by `reeve pgbouncer-ini`, and written anew when anything changes. For [pgbouncer]:
 ;; server_tls_sslmode = verify-full\n;; server_tls_ca_file = /etc/reeve.ini.crt\n

@@ -24,11 +24,12 @@ use crate::failure::{Exit, Failure};
 use crate::files;
 use crate::session::Session;
 
-/// A watch that sends nothing for this long is closed. Bookmarks normally arrive every second.
+/// The writer closes its watch stream if the registry sends nothing for this long. The registry normally sends a
+/// bookmark every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// The writer switches to another registry node if the node that serves its watch has had no contact with a quorum for
-/// this long.
+/// If the registry node that serves the watch is out of contact with a quorum for this long, the writer switches to
+/// another node.
 const STALE_MAX: Duration = Duration::from_secs(10);
 /// The longest wait for a watch event. After each wait, the writer checks whether a retry is due, and polls the
 /// `--then` command.
@@ -284,7 +285,8 @@ impl<'a> ConfigWriter<'a> {
         self.lists += 1;
         let serving = self.roll.serving(&self.plan.tenants);
         if let Some(pool) = &self.pool {
-            // Tell the pool which tenants to pause. Do this first, because fetching passwords may be slow.
+            // Let `reeve pool` pause the tenants that are switching to another group. Do this first, because fetching
+            // passwords may be slow.
             pool.hold(&serving);
         }
         if let Err(failure) = self.passwords.fetch(&self.api, self.session, &serving).await {
@@ -334,9 +336,10 @@ impl<'a> ConfigWriter<'a> {
             refuse_foreign(self.shape, &self.plan.file, self.users.is_some())?;
             // Never write an empty CA file. Clients could not verify any server with it, and PgBouncer would not start.
             if !authorities.is_empty() {
-                // Decide whether the CA file may be replaced. Comparing its content is not enough, because the CA may
-                // have changed since this command wrote the file. So also look at the connection file, which has
-                // passed `refuse_foreign` above. If the connection file is not empty, this command wrote both files.
+                // Replace the CA file only if this command wrote it. Its content cannot always prove that, because
+                // the CA may have changed since. However, `refuse_foreign` has just verified that any content in the
+                // connection file came from this command. So a non-empty connection file means that this command
+                // wrote both files.
                 let has_written = fs::metadata(&self.plan.file).is_ok_and(|file| file.len() > 0);
                 let is_ours = |pem: &[u8]| has_written || pem == authorities.as_bytes();
                 files::ensure_replaceable(&self.ca, "the CA of these tenants", is_ours)
@@ -410,8 +413,8 @@ fn put_rules(file: &Path, rules: &str) -> Result<(), Failure> {
     }
 }
 
-/// Takes a lock so that only one process keeps the file up to date. Without the lock, a second process could write an
-/// old password back into the file, while this process reports to the registry that the old password is unused.
+/// Takes a lock so that only one process keeps the file up to date. Otherwise, one process could write an old password
+/// back into the file after another process has reported that password as unused.
 fn lock(file: &Path) -> Result<File, Failure> {
     let path = beside(file, ".lock");
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -434,8 +437,8 @@ fn authorities(serving: &[&v1::Resolution]) -> String {
     all.iter().map(|pem| format!("{pem}\n")).collect()
 }
 
-/// Returns the name under which the registry tracks a process that holds passwords. The name is derived from the
-/// machine and from `place`, which is a file's path or an address. A restarted process therefore keeps its name.
+/// Returns the name under which the registry tracks this process as a user of tenants' passwords. The name depends
+/// only on `kind`, the machine and `place` (a file's path or an address), so it stays the same after a restart.
 pub(crate) fn instance(kind: &str, place: &str) -> String {
     let of = ["/etc/machine-id", "/proc/sys/kernel/hostname"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());

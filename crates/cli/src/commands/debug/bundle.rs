@@ -1,7 +1,7 @@
 //! `reeve debug bundle`: writes the registry's diagnostics to one archive that is safe to share.
 //!
-//! Each item is included explicitly; nothing is copied in bulk and redacted afterwards. A secret that is added
-//! elsewhere in Reeve therefore cannot end up in the bundle by accident.
+//! The bundle contains only the items that this file lists. Nothing is copied in bulk and redacted afterwards, so a
+//! new kind of secret elsewhere in Reeve cannot end up in the bundle by accident.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -94,7 +94,7 @@ fn is_bundle(content: &[u8]) -> bool {
     first.is_some_and(|entry| *entry.path_bytes() == *b"reeve/MANIFEST.txt")
 }
 
-/// Collects the bundle's parts. A part that fails does not stop the other parts, because a bundle is most needed when
+/// Collects the bundle's parts. Continues if a part cannot be collected, because a bundle is most needed when
 /// something is broken.
 async fn parts(session: &Session) -> Vec<Part> {
     let picture = check::fetch_view(session).await;

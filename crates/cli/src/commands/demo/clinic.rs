@@ -38,7 +38,7 @@ impl Demo {
     }
 }
 
-/// Sends visits for one hospital until the stage ends. Returns the first error.
+/// Records patient visits for one hospital through the web service, until `seen.is_over` is set or a request fails.
 pub(super) async fn serve(clinic: Option<&Clinic>, hospital: &Hospital, seen: &RequestStats) -> Result<()> {
     let Some(clinic) = clinic else {
         return Ok(());

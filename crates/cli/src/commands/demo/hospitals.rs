@@ -50,7 +50,7 @@ impl Hospital {
         }
     }
 
-    /// The prefix of its patient numbers, which is unique to this hospital.
+    /// The prefix of this hospital's patient numbers. Each hospital has a different prefix.
     pub fn mark(&self) -> String {
         self.slug.to_uppercase()
     }

@@ -4,8 +4,8 @@
 //! fleet ─► hospitals ─► patients ─► clinic ─► leader_kill ─► onboarding_faults ─► isolation
 //!       ─► rollout ─► restore ─► billing ─► moving ─► failover ─► audit_log
 //! ```
-//! With `--schema`, the stage `tables` replaces `patients` and `clinic`. The stages `rollout`, `restore`, `billing`
-//! and `moving` are skipped.
+//! With `--schema`, the demo runs the stage `tables` instead of `patients` and `clinic`, and skips `rollout`,
+//! `restore`, `billing` and `moving`.
 //!
 //! The demo needs no input. Each stage checks one property. If a check fails, the demo stops with a message. The demo
 //! never leaves a process running.

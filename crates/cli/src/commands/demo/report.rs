@@ -1,4 +1,4 @@
-//! Prints a heading and the results of each stage, and a summary table at the end.
+//! Prints the heading and results of each stage of the demo, and a summary table at the end.
 
 use std::time::{Duration, Instant};
 

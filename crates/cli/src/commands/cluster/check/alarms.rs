@@ -18,8 +18,8 @@ const SILENT_MAX_MS: u64 = 10_000;
 const FSYNC_MAX_MS: u64 = 10;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A CA certificate is reported 120 days before it expires. Even if the fleet is switched off for 60 days during that
-/// period, the operator still has time to act.
+/// A CA certificate raises an alarm 120 days before it expires. That leaves the operator time to act, even if the
+/// fleet is switched off for 60 of those days.
 const AUTHORITY_SOON: Duration = Duration::from_secs(120 * 24 * 3600);
 /// A node is reported if it has not verified its audit log for this long. Nodes normally verify the log twice a day.
 const AUDIT_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
@@ -34,7 +34,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The result of a check that found problems of these levels.
+    /// Returns a check's result: the name of the most severe level in `found`, or `ok` if `found` is empty.
     pub fn result(found: impl Iterator<Item = Level>) -> &'static str {
         match found.max() {
             None => "ok",
@@ -50,7 +50,7 @@ pub struct Alarm {
     pub level: Level,
     /// A stable identifier for scripts.
     pub kind: &'static str,
-    /// 0 for the cluster as a whole.
+    /// The affected node, or 0 if the alarm concerns the entire cluster.
     pub node_id: u64,
     pub what: String,
     pub fix: String,
@@ -121,8 +121,7 @@ impl AlarmList {
     }
 
     /// Warns if the nodes' state diverged within the last day. The warning does not name the diverged node, because
-    /// other alarms identify it. If that node has stopped, it is reported as unreachable. Otherwise `alike` finds that
-    /// its state hash differs.
+    /// another alarm does: `unreachable` if the node has stopped, or `diverged` if it is still running.
     fn differed(&mut self, picture: &ClusterView) {
         let responses = picture.answers.values().flatten();
         let last = responses
@@ -246,7 +245,7 @@ impl AlarmList {
             self.add(Level::Failure, "unreachable", id, what, "start it, or check the network");
         }
         let silent = node.last_heard.map(ago_ms).filter(|ms| *ms > SILENT_MAX_MS);
-        // Skip the leader. Without followers it sends no heartbeats, so its own `last_heard` keeps growing.
+        // Skip the leader. A leader without followers sends no heartbeats, so it would appear to be silent.
         if let Some(ms) = silent.filter(|_| node.role() != v1::node::Role::Leader) {
             let what = format!("has not answered the leader for {}", length(Duration::from_millis(ms)));
             self.add(Level::Failure, "silent", id, what, "start it, or check the network between the nodes");

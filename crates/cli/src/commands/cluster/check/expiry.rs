@@ -48,9 +48,9 @@ pub async fn holders(session: &Session) -> Result<Vec<Holder>, Failure> {
     Ok(holders)
 }
 
-/// Whether the expiry of this identity's certificate should be reported. Sign-in sessions and API tokens are excluded,
-/// because they are meant to expire. The identity of `reeve psql` is excluded too, because that command enrolls again
-/// automatically.
+/// Whether to report that this identity's certificate is expiring. Sign-in sessions and API tokens are not reported,
+/// because they are meant to expire. The identity that `reeve psql` uses is not reported either, because that command
+/// automatically enrolls again.
 fn is_enrolled(id: &str) -> bool {
     !matches!(id.split('/').nth(3), Some("sso" | "token")) && !sql_identity::has_id(id)
 }

@@ -29,7 +29,8 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     let name = &group.name;
     let acting = group.members.iter().find(|member| member.name == group.primary);
     let (level, kind, what) = match &group.members[..] {
-        // A fenced group without tenants needs no primary. A lost group stays like this after its recovery.
+        // A fenced group without tenants needs no primary. A lost group remains in this state after its tenants have
+        // been recovered to other groups.
         _ if group.fenced && group.databases == 0 => return None,
         _ if group.external.is_some() => check_acting(acting?)?,
         [only] if only.state == "down" => {
@@ -69,8 +70,8 @@ async fn check(group: &Group, has_leader: bool, session: &Session) -> Option<Ala
     })
 }
 
-/// Checks an external group, whose PostgreSQL server is run by a provider. The group's acting agent (the one that is
-/// not a spare) must be able to use that server. Standbys are not checked, because the provider handles failover.
+/// Checks that the active agent of an external group can use the group's PostgreSQL server. The group's other agents
+/// are spares. Standbys are not checked, because a provider runs the server and handles failover.
 fn check_acting(agent: &Member) -> Option<(Level, &'static str, String)> {
     let name = &agent.name;
     let (level, kind, what) = match agent.state.as_str() {

@@ -42,8 +42,8 @@ const QUESTIONS: [(&str, &[&str]); 19] = [
         &["no_primary", "no_safe_standby", "group_unchecked"],
     ),
 ];
-/// The nodes are polled until they all report the same revision, but at most this many times. The limit is needed
-/// because their revisions rarely match while the cluster is processing writes.
+/// How many times to poll the nodes while waiting for them to report the same revision. Their revisions rarely match
+/// while the cluster is processing writes, so the wait needs a limit.
 const POLLS_MAX: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

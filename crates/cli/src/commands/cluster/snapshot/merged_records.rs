@@ -5,8 +5,8 @@ use serde_json::{Map, Value};
 use super::offline::JsonOutput;
 use crate::output::{Page, col, cut, pairs, table, wrap};
 
-/// Shows the totals and two tables. Each record describes one subject, such as a tenant. The first table shows what
-/// the restore decided for each subject, and why. The second table lists the records that the restore refused.
+/// Shows the totals, followed by two tables. The first table shows what the restore decided about each tenant or other
+/// subject of the records, and why. The second table lists the records that the restore refused.
 pub(super) fn page_of(merged: &JsonOutput) -> Page {
     let count = |key: &str| rows(merged, key).len().to_string();
     let mut page = pairs([

@@ -21,8 +21,8 @@ use crate::session::Session;
 /// A retry can use another node, which helps if a node has died or has a gap in its archive.
 const ATTEMPTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
-/// The size of a snapshot's last block: 9 bytes for its kind, length and checksum, plus 32 bytes for the SHA-256 of
-/// everything before the block.
+/// The size of a snapshot's last block. The block's kind, length and checksum take 9 bytes. The other 32 bytes are the
+/// SHA-256 of everything before the block.
 const SUM_BLOCK_BYTES: u64 = 9 + 32;
 
 /// Save the registry and its audit log to one encrypted file

@@ -27,7 +27,7 @@ impl Demo {
     }
 }
 
-/// Changes one digit in the middle of the file. It becomes another digit, so that the record still parses.
+/// Replaces a digit in the middle of the file with another digit, so that the changed record still parses.
 fn flip_one_byte(file: &Path) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let middle = bytes.len() / 2;

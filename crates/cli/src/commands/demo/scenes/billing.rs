@@ -1,4 +1,5 @@
-//! Streams one hospital's visits to a billing service. While new visits are written, a switchover replaces the primary.
+//! Streams one hospital's patient visits (`encounter` rows) to a billing service. While new visits are written, a
+//! switchover replaces the primary.
 //!
 //! The service is a real HTTP endpoint. The stage compares the visits that the service received with the visits in the
 //! hospital's database.
@@ -21,9 +22,9 @@ use crate::commands::demo::report::say;
 use crate::commands::demo::{Demo, Hospital, patients};
 
 const TABLE: &str = "public.encounter";
-/// The first patient number of this stage. Each stage uses its own range of numbers.
+/// The number of the first patient that this stage creates. Each stage of the demo uses its own range of numbers.
 const FIRST_NUMBER: usize = 8_000_000;
-/// The stage waits for the service to receive this many new visits before the switchover, and as many after it.
+/// The billing service must receive this many new visits before the switchover, and the same number afterwards.
 const VISITS_AROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(120);

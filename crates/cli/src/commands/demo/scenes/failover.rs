@@ -1,6 +1,7 @@
 //! Gives a group two standbys, and simulates the loss of its primary's host while rows are written.
 //!
-//! The write downtime and the number of lost rows are computed from the writers' own records, not reported by Reeve.
+//! The demo does not rely on Reeve's own reports. It computes the write downtime and the number of lost rows from its
+//! own record of acknowledged writes.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -74,8 +75,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Creates a writer, and a separate table for its rows, so that this stage does not depend on the hospital's
-    /// schema.
+    /// Creates a writer. The writer gets its own table, so that this stage does not depend on the hospital's schema.
     async fn writer<'a>(&'a self, hospital: &'a Hospital) -> Result<Writer<'a>> {
         let table = "CREATE SCHEMA reeve_demo; CREATE TABLE reeve_demo.write (id bigint PRIMARY KEY); \
                      GRANT USAGE ON SCHEMA reeve_demo TO PUBLIC; GRANT SELECT, INSERT ON reeve_demo.write TO PUBLIC";

@@ -123,8 +123,8 @@ async fn open(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error> {
     tokio::time::timeout(TIMEOUT, connecting).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
-/// The name to print for a database. The real name of the other hospital's database is its tenant id, which is hard to
-/// recognize. For that database, this function returns the hospital's slug.
+/// The name to print for a database. The other hospital's database is shown by the hospital's slug, because the
+/// database's real name is a tenant id and is hard to recognize.
 fn named<'a>(database: &'a str, other: &'a Hospital) -> &'a str {
     if database == other.tenant { &other.slug } else { database }
 }
@@ -143,7 +143,7 @@ fn shut<T>(what: &str, tried: Result<T, sqlx::Error>) -> Result<usize> {
     }
 }
 
-/// Checks that a replication connection is refused. It uses psql, which supports the replication protocol.
+/// Checks that a replication connection is refused. Connects with psql, which supports the replication protocol.
 async fn replicate(key: &TenantLogin, what: &str, mode: &str) -> Result<usize> {
     let conninfo = format!(
         "host=127.0.0.1 port={} user={} dbname={} sslmode=require replication={mode}",

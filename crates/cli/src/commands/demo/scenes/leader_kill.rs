@@ -22,11 +22,11 @@ use crate::commands::demo::report::say;
 use crate::commands::demo::{Demo, clinic, patients};
 
 const NEWCOMERS: usize = 4;
-/// The stage waits for this many requests before it kills the leader, and for as many afterwards. This ensures that
-/// the leader is killed under load.
+/// This many requests must complete before the leader is killed, and the same number afterwards. This ensures that the
+/// leader is killed under load.
 const REQUESTS_AROUND: u64 = 600;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The first patient number of this stage. Each stage uses its own range of numbers.
+/// The number of the first patient that this stage creates. Each stage of the demo uses its own range of numbers.
 const ROWS_FROM: usize = 500_000;
 
 /// Statistics of the requests that this stage sends as load.
@@ -120,7 +120,7 @@ async fn serve(service: &Fleet, hospital: &Hospital, has_patients: bool, seen: &
 }
 
 impl RequestStats {
-    /// Counts a request, and the time it took.
+    /// Runs a request, counts it, and records its duration if it is the slowest so far.
     pub(crate) async fn request(&self, request: impl Future<Output = Result<()>>) -> Result<()> {
         let begun = Instant::now();
         request.await?;

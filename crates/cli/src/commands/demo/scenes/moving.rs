@@ -1,6 +1,7 @@
 //! Moves a hospital to another server while writers keep sending requests, and checks that no request fails.
 //!
-//! Failures, the slowest request and lost rows are determined from the writers' own records, not reported by Reeve.
+//! The demo does not rely on Reeve's own reports. It finds failures, lost rows and the slowest request from its own
+//! record of the requests.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -19,9 +20,9 @@ use crate::output::moving::{progress_line, short_time};
 
 const TARGET_REGION: &str = "eu";
 const WRITERS: usize = 4;
-/// The first patient number of this stage. Each stage uses its own range of numbers.
+/// The number of the first patient that this stage creates. Each stage of the demo uses its own range of numbers.
 const FIRST_NUMBER: usize = 20_000_000;
-/// The stage waits for this many requests before the move begins, and for as many after it has ended.
+/// This many requests must complete before the move begins, and the same number after the move has ended.
 const REQUESTS_AROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(40);
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -130,7 +131,8 @@ impl Demo {
         Ok(())
     }
 
-    /// Counts the patients. It retries, because the previous stage's switchover has closed the pool's connections.
+    /// Counts the patients. Retries on errors, because a switchover in the demo's previous stage has closed the pool's
+    /// connections.
     async fn count_patients(&self, hospital: &Hospital) -> Result<usize> {
         let count: i64 = until("a session", TIMEOUT, async || {
             let pool = patients::pool(&self.service, hospital).await?;

@@ -19,7 +19,7 @@ use crate::commands::demo::{Demo, Hospital, patients};
 const MISTAKE: &str = "DELETE FROM encounter; DELETE FROM patient";
 const DIGEST: &str =
     "SELECT count(*), md5(coalesce(string_agg(p::text, ',' ORDER BY id), '')) FROM patient p";
-/// The first patient number of this stage. Each stage uses its own range of numbers.
+/// The number of the first patient that this stage creates. Each stage of the demo uses its own range of numbers.
 const FIRST_NUMBER: usize = 9_000_000;
 const PAUSE: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(180);

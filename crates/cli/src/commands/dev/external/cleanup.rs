@@ -12,8 +12,9 @@ const NAMES_SHOWN: usize = 5;
 
 /// Runs `reeve dev --postgres URL --clean`.
 ///
-/// A fleet that used `--persist` counts as abandoned when its folder is missing. However, the user may have moved the
-/// folder rather than deleted it. So the databases and roles of such a fleet are removed only with `force`.
+/// Removes the databases and roles of abandoned runs of `reeve dev`. A run that used `--persist DIR` counts as
+/// abandoned if DIR is missing, but the user may only have moved DIR. Cleaning up such a run therefore requires
+/// `force`.
 pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<(), Failure> {
     let server = super::log_in(url).await?;
     // If an earlier run was killed, its agent may still be running. Stop that agent first, or it would recreate the
@@ -38,7 +39,7 @@ pub(in crate::commands::dev) async fn clean(url: &str, force: bool) -> Result<()
     Err(failure.fix("if its folder was moved, move it back; to delete its data, add --force"))
 }
 
-/// Drops a run's objects, and verifies that none is left.
+/// Drops a run's databases and roles, and verifies that none is left.
 pub(super) async fn remove_run(server: &UserServer, run: LockedRun) -> Result<(), Failure> {
     let removed = async { Objects::remove(&mut server.connect().await?, &run.run.cluster_id).await };
     let removed = removed.await.map_err(|failure| {

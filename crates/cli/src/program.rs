@@ -1,4 +1,4 @@
-//! Starts the logs and the runtime, and runs the command.
+//! Sets up logging and the Tokio runtime, and runs the command.
 //!
 //! This code is in the library, and not in `main.rs`, to shorten the build. An `async fn` is compiled in the crate that
 //! polls it, so a `main.rs` that ran the futures would compile most of the program again.

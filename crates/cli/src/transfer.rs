@@ -21,7 +21,8 @@ use crate::wait::{self, ExpectedOutcome};
 
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The timeout for each of the agent's addresses. The agent waits for a connection for one minute in total.
+/// The timeout for connecting to one of the agent's addresses. The CLI may have to try several addresses, and the
+/// agent waits only one minute for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After the connection to the agent ends, how long to wait for the operation to report the cause.
 const REASON_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,7 +32,7 @@ pub(crate) type Connection = TlsStream<TcpStream>;
 
 /// Why a transfer stopped.
 pub(crate) enum Stopped {
-    /// The connection to the agent ended. The operation's result probably has the cause.
+    /// The connection to the agent ended. The operation's error probably explains why.
     Agent(io::Error),
     Here(Failure),
 }
@@ -64,8 +65,8 @@ pub(crate) async fn run(
         }
     };
     cancel(session, operation, "its client stopped the transfer").await?;
-    // Wait until the operation is undone. Until then, the slug of the tenant being imported is still taken, so an
-    // immediate retry would fail.
+    // Wait until the operation is undone. An import reserves the tenant's slug until then, so running the command
+    // again at once would fail.
     let _ = tokio::time::timeout(UNDO_TIMEOUT, wait::quietly(session, operation)).await;
     Err(failure)
 }

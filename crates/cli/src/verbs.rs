@@ -15,7 +15,7 @@ pub struct Verb {
     pub formats: &'static [OutputFormat],
     aliases: &'static [&'static str],
     has_columns: bool,
-    /// Whether `args::reason` adds `--reason`.
+    /// Whether the module `args::reason` adds a `--reason` flag to this verb.
     pub needs_reason: bool,
 }
 
@@ -25,15 +25,15 @@ enum Effect {
     Reads,
     /// Changes the registry or the fleet.
     Changes,
-    /// Like `Changes`, but it removes something, can lose data or interrupts service.
+    /// Like `Changes`, but the verb removes something, can lose data, or interrupts service.
     Destroys,
-    /// Like `Destroys`, but it acts on this machine and does not call the registry.
+    /// Like `Destroys`, but the verb acts on this machine and does not call the registry.
     DestroysLocally,
     /// Changes only files on this machine.
     WritesFiles,
     /// Fetches passwords. The registry records that the caller holds those passwords.
     FetchesPasswords,
-    /// Starts or ends the caller's own access.
+    /// Signs the caller in or out, or enrolls the caller.
     ChangesOwnAccess,
     /// Runs a test, a benchmark or a local fleet.
     RunsWorkload,
@@ -294,7 +294,8 @@ pub fn find(path: &str) -> Option<&'static Verb> {
     VERBS.iter().find(|verb| verb.path == path)
 }
 
-/// Adds the table's aliases to `command` and all commands below it. `path` names `command`, as in `tenant ls`.
+/// Adds the aliases from `VERBS` to `command` and all its subcommands. `path` is the full name of `command`, such as
+/// `tenant ls`.
 pub fn add_aliases(command: Command, path: &str) -> Command {
     let aliases = find(path).map(|verb| verb.aliases).unwrap_or_default();
     command.visible_aliases(aliases.iter().copied()).mut_subcommands(|below| {
@@ -320,7 +321,7 @@ impl Verb {
         Verb { has_columns: true, ..self }
     }
 
-    /// Gives the verb a `--reason` flag. Use this for a verb that destroys or reads data, if its request has no field
+    /// Gives the verb a `--reason` flag. Use this if the verb destroys or reads data and its gRPC request has no field
     /// for a reason.
     const fn reason(self) -> Verb {
         Verb { needs_reason: true, ..self }
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verb_has_the_dry_run_and_confirm_flags_only_if_its_effect_calls_for_them() {
+    fn the_dry_run_and_confirm_flags_match_each_verbs_effect() {
         walk(&command(), "", &mut |path, verb| {
             let Some(row) = find(path.trim_start()) else {
                 return;

@@ -98,7 +98,8 @@ pub async fn without_limit(session: &Session, id: &str) -> Result<v1::Operation,
     follow(session, id, progress).await
 }
 
-/// Like [`until_ended`], but returns early if a move's copy is ready and the switch has not been requested.
+/// Like [`until_ended`], but can return early for a tenant move. It returns once the copy of the database is up to
+/// date, unless the switch to that copy has already been requested.
 pub async fn until_ready(session: &Session, id: &str) -> Result<v1::Operation, Failure> {
     let progress = Progress { stops_when_ready: true, ..Progress::default() };
     follow(session, id, progress).await
@@ -113,7 +114,7 @@ pub async fn lines_until_ended(session: &Session, id: &str) -> Result<v1::Operat
 async fn follow(session: &Session, id: &str, mut progress: Progress) -> Result<v1::Operation, Failure> {
     let api = session.api()?;
     let (advanced, has_limit) = (Notify::new(), !progress.has_no_limit);
-    // Without --timeout, the default limit starts again whenever the operation makes progress.
+    // Without --timeout, the default timeout is reset whenever the operation makes progress.
     let stalled = async {
         match session.flags().timeout {
             Some(timeout) => tokio::time::sleep(timeout).await,
@@ -173,8 +174,8 @@ async fn stream(
         let of_move = operation.move_status.as_ref().and_then(|status| status.progress.as_ref());
         let has_advanced = progress.meter.advance(operation.progress.as_ref())
             | progress.meter.advance_move(of_move.map(progress_line));
-        // A move whose copy is up to date may wait a long time for the switch. Count that as progress, so that the
-        // default timeout does not expire.
+        // Once a move has copied the database, it may wait a long time before it switches to the copy. Count this
+        // waiting as progress, so that the default timeout does not expire.
         if has_advanced || is_ready(&operation) {
             advanced.notify_one();
         }
@@ -235,8 +236,8 @@ pub fn verdict(operation: &v1::Operation, goal: ExpectedOutcome) -> Result<(), F
 #[derive(Default)]
 struct Progress {
     reported: BTreeMap<usize, (step::State, u32)>,
-    /// The last reason for waiting that was reported: why the operation is queued, or which clients a password
-    /// rotation is waiting for.
+    /// The most recently printed value of the operation's `waits_for`. It explains why the operation is queued, or
+    /// lists the clients that a password rotation is waiting for.
     waits_for: String,
     /// Whether to print the operation as JSON after each change.
     tells_all: bool,
@@ -244,7 +245,7 @@ struct Progress {
     stops_when_ready: bool,
     has_no_limit: bool,
     has_reported_plan: bool,
-    /// A move's last known phase, and the reason why its switch was waiting.
+    /// For a move: the last known phase, and what the move was waiting for.
     phase: Option<(v1::MovePhase, String)>,
     meter: Meter,
 }
@@ -303,8 +304,8 @@ impl Progress {
         Some(text)
     }
 
-    /// Returns a line when a move enters a new phase within the step `follow_changes`, or waits for a new reason. The
-    /// other phases need no line here, because each is printed as a separate step.
+    /// Returns a line when an online move enters a new phase or starts to wait for something else. This covers only
+    /// the phases within the step `follow_changes`. The other phases are separate steps, which are printed anyway.
     fn new_phase(&mut self, status: &v1::MoveStatus) -> Option<String> {
         use v1::MovePhase::{CatchingUp, Comparing, Ready, Switching};
         let progress = status.progress.as_ref()?;
@@ -344,8 +345,8 @@ fn change(step: &v1::Step) -> ProgressLine {
         step::State::Done => took(step.start_time, step.end_time),
         state => plain(state.as_str_name(), "STATE_"),
     };
-    // The step `change_schema` uses one attempt for each schema version that it applies. A later attempt without an
-    // error is therefore not a retry, and its number is not shown.
+    // The step `change_schema` starts a new attempt for each schema version that it applies. Unless the step has an
+    // error, these attempts are not retries, so do not show the attempt number.
     let repeats = step.name == "change_schema" && step.error.is_empty();
     if step.attempt > 1 && !repeats {
         description.push_str(&format!(", attempt {}", step.attempt));
@@ -392,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_reports_its_plan_once_and_each_reason_to_wait_once() {
+    fn the_plan_of_a_move_and_each_reason_for_waiting_are_printed_once() {
         let mut progress = Progress::default();
         let mut lines = |lag_bytes, waiting_for: &str| {
             let mut moving = operation(State::Running, &[]);
@@ -436,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steps_proof_starts_in_the_same_column_for_any_duration() {
+    fn the_proof_text_starts_in_the_same_column_however_long_the_step_took() {
         let column = |ms| {
             let step = v1::Step {
                 state: step::State::Done.into(),

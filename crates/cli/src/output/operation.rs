@@ -28,7 +28,7 @@ pub struct Operation {
     /// The backup that the operation takes or reads.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub backup_id: String,
-    /// The backup or the restored database holds everything that was committed by this time.
+    /// For a backup or a restore: the data includes every transaction that was committed by this time.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub data_time: String,
     /// Warnings for the user, for example about tables that a restore brings back empty.
@@ -37,7 +37,7 @@ pub struct Operation {
     /// The progress of the operation's running step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<StepProgress>,
-    /// Set for a move, and for `tenant import --follow`.
+    /// Present if the operation is a tenant move or was started by `tenant import --follow`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_status: Option<MoveStatus>,
     /// How long the operation took. Empty until it has ended.
@@ -224,7 +224,7 @@ impl Show for Limits {
     }
 }
 
-/// An operation whose steps were already printed as they ran.
+/// A finished operation, displayed without its steps. The steps were already printed while they ran.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct FinishedOperation(pub Operation);

@@ -17,7 +17,7 @@ const GAP: usize = 2;
 const CUT_MIN: usize = 8;
 /// The minimum width of a wrapped column. Narrower text is unreadable.
 const WRAP_MIN: usize = 20;
-/// Pairs of a column's heading in earlier releases and its current heading. `--columns` accepts both.
+/// Renamed column headings, as `(old, current)`. `--columns` accepts both names.
 const RENAMED_HEADINGS: &[(&str, &str)] = &[
     ("AGAIN", "RETRY"),
     ("CHANGE", "ROTATION"),
@@ -74,7 +74,7 @@ struct Table {
     rows: Vec<Vec<String>>,
 }
 
-/// A column's heading, and how the column shrinks if the table is too wide.
+/// Describes a column: its heading, and how the column shrinks if the table is too wide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     name: &'static str,
@@ -138,7 +138,7 @@ pub fn table<C: Into<Column>>(
     }))
 }
 
-/// Names on the left and values on the right. Pairs with an empty value are omitted.
+/// Returns a page with names on the left and values on the right. Pairs with an empty value are omitted.
 pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> Page {
     let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
     Page::of(Body::Pairs(pairs.map(|(name, value)| (name.to_owned(), value)).collect()))
@@ -224,7 +224,8 @@ impl Page {
         self.laid_out(&PageOptions::default())
     }
 
-    /// Renders the page with these options. Fails if no table has all the requested columns.
+    /// Renders the page with these options. If `options.columns` is set, one table must have all of those columns, or
+    /// the call fails.
     pub fn shown(&self, options: &PageOptions) -> Result<String, Failure> {
         if options.columns.is_empty() {
             return Ok(self.laid_out(options));

@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::format::OutputFormat;
 use crate::output::{PageOptions, Show, env, printable_lines, printable_with_colours, time};
 
-/// Options of every verb.
+/// Options that every command accepts.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
@@ -128,8 +128,8 @@ impl Session {
         }
     }
 
-    /// Renews the certificate and the trusted roots if the CA has changed. Then reports to the registry that both are
-    /// up to date.
+    /// If the CA has changed, renews the certificate and fetches the new trusted roots. Then reports to the registry
+    /// that the certificate and the roots are up to date.
     pub async fn follow_ca(&self) -> Result<(), Failure> {
         self.api()?;
         match self.connection.get() {
@@ -155,7 +155,7 @@ impl Session {
         reeve_proto::audit_reason::with(request, &self.globals.reason)
     }
 
-    /// The cluster version, which every registry node and agent supports.
+    /// Fetches the cluster version. Every registry node and agent supports this version.
     pub async fn cluster_version(&self) -> Result<u32, Failure> {
         let request = self.ask(reeve_client::v1::GetClusterRequest::default());
         let cluster = self.api()?.cluster().get_cluster(request).await?;
@@ -203,7 +203,7 @@ impl Session {
         }
     }
 
-    /// The layout options for tables. Only a terminal has a width, so other output is never truncated.
+    /// The layout options for tables. The width is limited only if standard output is a terminal.
     pub fn page_options(&self) -> PageOptions {
         let width = || terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0.into());
         PageOptions {
@@ -234,7 +234,7 @@ impl Session {
         }
     }
 
-    /// Whether a user at a terminal should be shown progress.
+    /// Whether to show progress. True if standard error is a terminal and --quiet is not set.
     pub fn is_watched(&self) -> bool {
         !self.globals.quiet && io::stderr().is_terminal()
     }
@@ -252,7 +252,7 @@ impl Session {
             true => printable_with_colours(message),
             false => printable_lines(message),
         };
-        // If standard error is closed, there is nowhere to report that.
+        // Ignore a failed write, because there is nowhere else to report the error.
         let _ = writeln!(io::stderr().lock(), "{message}");
     }
 
@@ -276,8 +276,8 @@ impl Session {
         Ok(Connection { api: Api::connect(&nodes, &credentials)?, credentials, files })
     }
 
-    /// Returns a separate registry client for a long-running command. Also returns a future that keeps renewing the
-    /// certificate if the identity is a service.
+    /// Returns a separate registry client for a long-running command, and a future. If the certificate belongs to a
+    /// service, the future keeps renewing the certificate.
     pub fn lasting(&self) -> Result<(Api, impl Future<Output = ()> + Send + 'static), Failure> {
         let (nodes, files) = self.identity()?;
         let credentials = load(&files)?;
@@ -342,7 +342,8 @@ fn load(files: &IdentityFiles) -> Result<Credentials, Failure> {
         Failure::new(Exit::Auth, "your certificate cannot be used", why).fix(fix)
     };
     let credentials = files.credentials().map_err(|error| unusable(error.to_string()))?;
-    // Check the validity period here to give a clear error. A node would just close the connection.
+    // Check the validity period here to give a clear error. A registry node rejects an expired certificate by just
+    // closing the connection.
     let (now, from, to) = (SystemTime::now(), credentials.not_before(), credentials.not_after());
     match now {
         now if now >= to && matches!(credentials.spiffe().kind(), reeve_pki::Kind::Sso(_)) => {
@@ -374,7 +375,7 @@ pub enum Colour {
     Yellow = 33,
 }
 
-/// Reads `7d`, `90s`, `1m 30s` or `500ms`. A day is 24 hours.
+/// Parses a duration such as `7d`, `90s`, `1m 30s` or `500ms`. A day is 24 hours.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let parsed = text.trim().parse::<jiff::Span>();
     let parsed = parsed

@@ -1,4 +1,4 @@
-//! Adds people's names to the principals in tables.
+//! Adds a person's name wherever a table shows that person's principal id.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ impl Session {
     }
 }
 
-/// Fetches all people. Errors are ignored, because registry nodes of earlier releases do not implement `ListPeople`.
+/// Fetches all people. Errors are ignored, because a registry node that runs an older release may not implement
+/// `ListPeople`.
 async fn fetch(api: &Api) -> People {
     let (mut people, mut next) = (People::default(), Some(People::first_page()));
     while let Some(request) = next {

@@ -13,8 +13,8 @@ use crate::output::time;
 /// The timeout of a renewal. It can be short: the command has already printed its result, and if the renewal times
 /// out, the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The lifetime of a person's certificate in earlier releases, in which the CLI could not renew certificates. A
-/// certificate with this lifetime is due for renewal when its age reaches `OLD_RENEWS_AFTER`.
+/// Older releases issued certificates with this short lifetime to people. Such a certificate is due for renewal as
+/// soon as its age reaches `OLD_RENEWS_AFTER`.
 const OLD_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
 const OLD_RENEWS_AFTER: Duration = Duration::from_secs(60);
 const TRIES: usize = 4;
@@ -22,15 +22,16 @@ const TRIES: usize = 4;
 /// Renews the certificate if renewal is due. On failure, returns a warning to show to the user.
 pub async fn renew_if_due(api: &Api, credentials: &Credentials, files: &IdentityFiles) -> Result<(), String> {
     let expires = credentials.not_after();
-    // Nodes and agents renew through other calls.
+    // Registry nodes and agents use other RPCs to renew their certificates.
     let is_renewable = matches!(credentials.spiffe().kind(), Kind::Person(_) | Kind::Service(_));
     if !is_renewable || !is_due(credentials.issued(), expires, SystemTime::now()) {
         return Ok(());
     }
     let why = match tokio::time::timeout(TIMEOUT, files.renew(api, credentials)).await {
         Ok(Ok(())) => {
-            // During a CA rotation, this call tells the registry that the user has a current certificate. If it fails,
-            // the only effect is that `reeve ca status` keeps listing the user's certificate as outdated.
+            // `is_outdated` is called for its side effect: during a CA rotation, the registry records that the user
+            // has a current certificate. If the call fails, `reeve ca status` just keeps listing the certificate as
+            // outdated.
             let _ = is_outdated(api, credentials, TIMEOUT).await;
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Every RPC is either called by a command or listed as used only by programs.
+//! Checks that every RPC has a caller: either a `reeve` command, or another program that is listed in `OF_PROGRAMS`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -31,7 +31,7 @@ async fn drop_table(app: &Channel<'_>, table: &str) -> Result<()> {
 }
 
 /// Waits until a search shows exactly one DROP of this table. `is_waiting` is the expected value of the record's
-/// `waiting` field, which is true until the record reaches the store.
+/// `waiting` field, which is true until the record has been uploaded to the backup store.
 async fn finds(app: &Channel<'_>, table: &str, is_waiting: bool) -> Result<()> {
     let search = format!("audit search --tenant hue --action drop --since 1h {table}");
     app.eventually(&search, |found| {
@@ -60,7 +60,7 @@ async fn has_everything(app: &Channel<'_>, received: impl Fn() -> Result<Vec<Str
     .await
 }
 
-/// Moves the backup store's folder away, as if it were unmounted. If `is_there` is true, moves the folder back.
+/// If `is_there` is false, moves the backup store's folder away, as if it were unmounted. If true, moves it back.
 fn set_store(fleet: &Fleet, is_there: bool) -> Result<()> {
     let (usual, aside) = (fleet.backup_dir("vn"), fleet.dir().join("unmounted"));
     let (from, to) = if is_there { (aside, usual) } else { (usual, aside) };
@@ -146,7 +146,7 @@ async fn a_drop_is_found_through_an_outage_of_the_store_and_a_crash_of_the_agent
 async fn receive_syslog(listener: TcpListener, records: Arc<Mutex<Vec<String>>>) -> Result<()> {
     loop {
         let (mut socket, mut bytes) = (listener.accept().await?.0, Vec::new());
-        // A leader that is killed may reset its connection.
+        // Ignore read errors: the connection may be reset when the test kills the registry leader.
         let _ = socket.read_to_end(&mut bytes).await;
         let text = String::from_utf8_lossy(&bytes);
         let mut rest = text.as_ref();

@@ -77,7 +77,7 @@ fn fish_completes_nouns_verbs_and_options() -> Result<()> {
         ("reeve ten", "tenant"),
         ("reeve tenant allow", "allowlist"),
         ("reeve cluster snapshot ver", "verify"),
-        // For fish, clap_complete completes the values of options, but not positional arguments.
+        // There is no case for a positional argument, because clap_complete's fish script does not complete them.
         ("reeve op ls --st", "--state"),
         ("reeve tenant ls --output y", "yaml"),
     ] {
@@ -191,8 +191,8 @@ fn verbs(above: &[String]) -> Result<Vec<Vec<String>>> {
     Ok(found)
 }
 
-/// Checks that a page uses only known roff requests and has the standard sections.
-/// A verb's page must also have examples, in no-fill mode (`.nf`).
+/// Checks that a manual page uses only known roff directives and has the standard sections. The page of a command
+/// without subcommands must also have examples, in no-fill mode (`.nf`).
 fn sane(text: &str) -> Result<()> {
     let known = ["TH", "SH", "TP", "RS", "RE", "PP", "nf", "fi", "ie", "el", "br", "SS", "IP"];
     for line in text.lines().filter(|line| line.starts_with(['.', '\''])) {

@@ -1,4 +1,4 @@
-//! The CA is renewed and replaced while a service opens new connections to the registry and to PostgreSQL.
+//! Tests that renew and replace the CA while a client keeps opening connections to the registry and to PostgreSQL.
 
 use std::fs;
 use std::sync::Arc;

@@ -78,8 +78,8 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     }
     site.follow(others).await?;
 
-    // With `renew-certificate`, each node issued a certificate to itself. Check in the audit log that each node has
-    // since replaced that certificate, and that every recovery step was recorded.
+    // `renew-certificate` made each node issue a certificate to itself. The audit log must show that each node has
+    // since replaced its self-issued certificate. The log must also contain every recovery step.
     for node in fleet.nodes() {
         let issued = site.audited("certificate.issue", &format!("node/{}", node.id()))?;
         ensure!(issued == if node.id() == 1 { 1 } else { 2 }, "node {}: {issued}", node.id());
@@ -87,7 +87,7 @@ async fn a_fleet_comes_back_after_60_days_by_the_documented_commands() -> Result
     ensure!(site.audited("admin.recover", "person/ann")? == 4);
     site.ok("reeve audit export audit.jsonl")?;
     site.ok("reeve audit verify audit.jsonl")?;
-    // The rotation that was started before the shutdown finishes, and new operations work.
+    // A password rotation was started before the shutdown. It must finish, and new operations must work.
     let id = rotation["id"].as_str().with_context(|| format!("no id in {rotation}"))?;
     site.ok(&format!("reeve op wait {id} --timeout 90s"))?;
     site.ok("reeve tenant create bach-mai --region vn --domain bach-mai.example --channel ehr")?;
@@ -118,8 +118,8 @@ async fn people_stay_enrolled_for_30_days_after_their_last_command() -> Result<(
     }
     ensure!(site.audited("certificate.issue", "person/admin")? == 1);
 
-    // Put the certificate and its key in one file, which the CLI cannot renew. The certificate must still work, and
-    // the user must get a warning.
+    // The CLI cannot renew a certificate that shares a file with its key. Such a certificate must still work, and the
+    // user must get a warning.
     site.travel(29 * DAY).await?;
     let vera = site.context("vera")?;
     let both = fs::read_to_string(&vera.cert)? + &fs::read_to_string(&vera.key)?;
@@ -226,7 +226,7 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// Sets up the folder and the context as `cluster init` leaves them.
+    /// Creates the working folder and the CLI context that an operator would have after `cluster init`.
     fn of(fleet: &'a Fleet) -> Result<Site<'a>> {
         let site = Site { fleet, dir: tempfile::tempdir()?, clock: Clock::new()?, env: Vec::new() };
         symlink(fleet.dir(), site.path("reeve-hospital"))?;

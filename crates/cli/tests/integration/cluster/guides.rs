@@ -24,7 +24,7 @@ const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const LEFT_OUT: [(&str, &str); 7] = [
     ("sudo systemctl daemon-reload", "needs root and systemd"),
     ("sudo systemctl enable reeve-registry", "needs root and systemd"),
-    ("sudo install -m 755", "needs root; the program stays the same"),
+    ("sudo install -m 755", "needs root; the test does not replace the binary"),
     ("reeve cluster join-token --role agent", "needs PostgreSQL"),
     ("reeve-agent --config agent.toml join", "needs PostgreSQL"),
     (
@@ -74,8 +74,8 @@ async fn the_guides_work_from_the_first_node_to_recovery_from_total_loss() -> Re
     operator.carry_out(&[Step::on_workstation("reeve cluster check")], &[]).await?;
     operator.came_back(&before).await?;
 
-    // Count these sections as run. They need a clock that is two months ahead, so the tests in `certificate_expiry`
-    // run them.
+    // The module `certificate_expiry` runs these sections, because they need a clock that is two months ahead. Count
+    // them as covered here.
     operator.played.extend(super::certificate_expiry::SECTIONS.map(str::to_owned));
     ensure!(
         operator.played == guide_steps::headings(),
@@ -129,7 +129,8 @@ impl Operator {
         })
     }
 
-    /// Runs a section's commands. Each pair in `renamed` replaces a piece of text in the commands, such as a host name.
+    /// Runs the commands of one section of the guides. `renamed` lists `(from, to)` replacements to apply to the
+    /// commands, for example to change a host name.
     async fn play(&mut self, heading: &str, renamed: &[(&str, &str)]) -> Result<()> {
         let steps = guide_steps::steps(heading)?;
         self.carry_out(&steps, renamed).await.with_context(|| format!("docs/guides, {heading}"))
@@ -165,7 +166,7 @@ impl Operator {
             return self.start(machine, Some(config));
         }
         let (_, stderr) = self.run(machine, words)?;
-        // A restore prints the command that starts its node, and the guide instructs the operator to run it.
+        // A restore prints a command to start the restored node. The guide instructs the operator to run that command.
         let begins = "start it with: ";
         let printed = stderr.lines().find_map(|line| line.strip_prefix(begins));
         match printed.filter(|_| !words.starts_with("reeve cluster init")) {

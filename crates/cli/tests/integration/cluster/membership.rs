@@ -106,8 +106,8 @@ async fn leadership_is_transferred_and_a_node_is_removed_only_if_the_quorum_surv
     until("the killed node to count as dead", std::time::Duration::from_secs(60), async || {
         let status = admin.json("status", 0)?;
         let silent = node(&status, dead)?["last_heard_ms"].as_u64();
-        // A leader that was elected after the kill has no last contact time for the dead node. In that case, use the
-        // time since the kill.
+        // `last_heard_ms` is missing if the current leader was elected after the node was killed. In that case, use
+        // the time since the kill.
         let silent = silent.map_or(killed.elapsed(), std::time::Duration::from_millis);
         Ok((silent.as_secs() > 10).then_some(()))
     })
@@ -132,7 +132,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// Starts a command exactly as `add-node` printed it.
+/// Spawns one of the `reeve-registry` commands that `add-node` printed, with its arguments unchanged.
 fn say(command: &Value) -> Result<Child> {
     let mut words = command.as_str().context("no command")?.split(' ');
     ensure!(words.next() == Some("reeve-registry"), "{command}");

@@ -29,7 +29,7 @@ async fn receive(State(requests): State<Requests>, uri: Uri, headers: HeaderMap,
     StatusCode::OK
 }
 
-/// Waits for an event, and checks that it was signed with exactly the given secrets.
+/// Waits for an event, and checks that the request has exactly one signature for each of `secrets`.
 async fn expect(requests: &Requests, path: &str, event_type: &str, secrets: &[&str]) -> Result<()> {
     let find = async || {
         let all = requests.lock().clone();

@@ -103,8 +103,8 @@ impl Receiver {
         own.map(|(_, event)| event.clone()).collect()
     }
 
-    /// Waits until the events accepted at `path` have exactly the `expected` types, in order. Only events about the
-    /// tenant or group named by `about` count, and duplicates are ignored.
+    /// Waits until the events accepted at `path` have exactly the `expected` types, in order. `about` names a tenant
+    /// or a group. Events about anything else are ignored, and so are duplicates.
     async fn expect(&self, path: &str, about: &str, expected: &str) -> Result<()> {
         until(&format!("the events of {about} at {path}"), TIMEOUT, async || {
             let (events, mut ids) = (self.events(path), BTreeSet::new());
@@ -184,8 +184,8 @@ async fn every_kind_of_event_arrives_despite_failing_endpoints() -> Result<()> {
     ensure!(data("reeve.tenant.moved")["previous_group"] == "vn-1");
     ensure!(data("reeve.group.failover")["primary"] == "eu-2");
 
-    // Removing the allowed host stops all deliveries, including replays. Once the host is allowed again, the
-    // replay sends the same events as before.
+    // Removing the receiver's address from the allowed hosts stops all deliveries, including replays. Once the
+    // address is allowed again, the replay sends the same events as before.
     app.expect("allowed-host rm loopback", 0, &[])?;
     app.expect("webhook test all", 10, &["not an allowed host"])?;
     app.expect("webhook replay all --since 2000-01-01T00:00:00Z", 0, &["11 events"])?;
@@ -215,7 +215,7 @@ fn break_store(fleet: &Fleet) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> Result<()> {
     // The `wan` profile avoids spurious elections on a busy machine. An election would delay the test, because a new
-    // leader waits a minute before it commits the delivery progress.
+    // leader waits a minute before it records in the Raft log which events were delivered.
     let settings = toml::from_str("[raft]\nprofile = 'wan'")?;
     let fleet = Fleet::builder().regions(["vn"]).members(2).node_settings(settings).start().await?;
     let receiver = Receiver::start().await?;
@@ -251,7 +251,7 @@ async fn events_survive_the_loss_of_the_leader_and_a_restart_of_all_nodes() -> R
     fleet.lose_host(primary.name())?;
     receiver.expect("all", "vn-1", "failover").await?;
 
-    // Once the delivery progress is committed, a new leader must not send any event again.
+    // Once the Raft log records that the events were delivered, a new leader must not send them again.
     until("the delivery progress to be committed", TIMEOUT, async || {
         let hook = app.admin.json("webhook ls", 0)?["webhooks"][0].clone();
         let (_, records) = app.admin.code_and_output("audit tail --shard fleet --limit 100 -o wide")?;

@@ -1,4 +1,4 @@
-//! One person asks for a change in the console, and another approves it there.
+//! Tests approvals in the console: one person requests a change, and a second person rejects or approves it.
 
 use anyhow::{Result, ensure};
 use reeve_client::v1::Role;

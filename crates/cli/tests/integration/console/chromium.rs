@@ -9,15 +9,15 @@ use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
-/// Runs `script`. Each line that the script prints is a request. The closure `answer` handles the request, and its
-/// result is written to the script's stdin as one line.
+/// Runs `script`. Each line that the script prints is a request, which is passed to the closure `answer`. The string
+/// that `answer` returns is written to the script's stdin as one line.
 pub async fn run(script: &str, mut answer: impl AsyncFnMut(&str) -> Result<String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let installed = Command::new(root.join("scripts/browser.sh")).output().await?;
     ensure!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     let libraries = String::from_utf8(installed.stdout)?;
 
-    // Node looks for `node_modules` only in a script's folder and its parents.
+    // Node.js looks for `node_modules` only in a script's folder and its parents.
     // So copy the scripts into a folder that has a link to the installed packages.
     let folder = tempfile::tempdir()?;
     for file in [script, "harness.js", "package.json"] {

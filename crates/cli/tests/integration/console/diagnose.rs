@@ -94,8 +94,8 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     ensure!(!page.contains("Secret"), "{}", text(&page));
     app.expect("tenant activity cho-ray", 0, &["Largest tables", "public.patient"])?;
 
-    // Submit both forms with an old start time, as if they referred to an earlier session or statement with the same
-    // pid. The console must refuse both.
+    // Submit the forms `end-session` and `cancel-statement` with an old start time. Each form then refers to an
+    // earlier session or statement that had the same pid, so the console must refuse it.
     let cancel = find(&page, "href=\"([^\"]*cancel-statement[^\"]*)")?;
     let end = cancel.replace("cancel-statement", "end-session");
     for (form, field) in [(&end, "session_start"), (&cancel, "statement_start")] {
@@ -111,7 +111,7 @@ async fn cancels_a_statement(admin: &Person<'_>) -> Result<()> {
     Ok(idle.commit().await?)
 }
 
-/// Ends the session of a personal login. Such sessions are a common source of idle transactions.
+/// Ends a session that a person opened with `reeve psql`. Such sessions are a common source of idle transactions.
 async fn ends_a_personal_login(admin: &Person<'_>) -> Result<()> {
     let app = admin.app;
     let mut psql = app

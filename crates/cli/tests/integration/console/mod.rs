@@ -228,7 +228,7 @@ async fn restores_moves_and_deletes(admin: &Person<'_>) -> Result<()> {
     ensure!(find(&page, "href=\"([^\"]*)\">Undo the last restore")? == undo);
     admin.changes(&undo, &[], "cho-ray", &["reeve restore undo cho-ray"]).await?;
     app.expect_sql("cho-ray", "SELECT count(*) FROM patient", "1").await?;
-    // The old link must be refused. Following it a second time would bring the restored database back.
+    // The undo link must not work a second time. A second undo would bring the restored database back.
     admin.sees(&undo, 409, &["out of date"]).await?;
     admin
         .changes("/tenants/cho-ray/restore", &[("backup", &backup), ("as", "copy")], "", &["--as copy"])
@@ -259,8 +259,9 @@ async fn reads_the_audit_log(admin: &Person<'_>) -> Result<()> {
     ensure!(!found.contains("tenant.create"), "{}", text(&found));
     admin.sees("/audit?tenant=unknown", 200, &["TENANT_NOT_FOUND"]).await?;
     admin.sees("/compliance?tenant=cho-ray", 200, &["key_age", "Where its data is", "vn-1"]).await?;
-    // The pages must show each audit record exactly once. Each revision has one record, so the row count should equal
-    // the revision. The revision may rise during the check, so read it before and after.
+    // The pages must show each audit record exactly once. The registry writes one record per revision, so the number
+    // of rows should equal the current revision number. The revision may rise while the pages are read, so fetch it
+    // before and after.
     let revision = async || {
         let mut client = admin.app.fleet.api().cluster();
         let cluster = client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner();

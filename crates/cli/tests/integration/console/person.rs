@@ -71,8 +71,9 @@ impl Person<'_> {
         Ok(response.into_body())
     }
 
-    /// Opens the form for a change, reviews the change, confirms it, and waits for its operation.
-    /// The review page shows an equivalent CLI command, which must pass a dry run. Returns the final page.
+    /// Makes a change through a form: submits the form, confirms on the review page, and waits for any operation that
+    /// the change starts. Also checks that the CLI command shown on the review page passes a dry run. Returns the
+    /// final page.
     pub async fn changes(
         &self,
         path: &str,

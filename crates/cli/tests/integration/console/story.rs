@@ -48,8 +48,8 @@ async fn a_person_runs_a_fleet_in_chromium_until_revoked() -> Result<()> {
             "revoke" => {
                 let id = format!("spiffe://{}/person/on-call", fleet.cluster());
                 app.expect(&format!("principal revoke {id} --confirm {id}"), 0, &[])?;
-                // Wait until the node that serves the browser has applied the revocation. This read is linearizable,
-                // so it does not return before then.
+                // The node that serves the browser must apply the revocation before the script continues.
+                // `list_principals` is a linearizable read, so it waits until the node has caught up.
                 serving.api().access().list_principals(v1::ListPrincipalsRequest::default()).await?;
             }
             other => bail!("unknown request {other}"),

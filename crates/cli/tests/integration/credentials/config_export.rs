@@ -18,7 +18,7 @@ use crate::fixtures::SMALL_EHR;
 use crate::fixtures::admin::{Admin, onboard};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Returns the session's user, and whether the connection uses TLS.
+/// A query that returns the session's user, and whether the connection uses TLS.
 const WHO: &str = "SELECT current_user || CASE WHEN ssl THEN ' by TLS' ELSE '' END \
     FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
 /// PgBouncer and PostgreSQL refuse to run as root. If the test runs as root, it starts them as this user.
@@ -41,7 +41,7 @@ enum Program {
     Psycopg,
 }
 
-/// Connects, runs one query and prints its first value.
+/// A Python script that connects, runs one query and prints the first value of the result.
 const PSYCOPG: &str = "import sys, psycopg\n\
     with psycopg.connect(sys.argv[1]) as session: print(session.execute(sys.argv[2]).fetchone()[0])";
 
@@ -137,8 +137,8 @@ impl ExportFixture<'_> {
         Ok(text(&ran))
     }
 
-    /// On a reload, PgBouncer aborts any login to PostgreSQL that is in progress. Checks that a tenant's first client
-    /// still connects if the login that PgBouncer started for that client is aborted.
+    /// Checks that a client still connects if PgBouncer's own login to PostgreSQL is aborted. PgBouncer starts that
+    /// login when a tenant's first client arrives, and a reload aborts any login that is in progress.
     fn survives_an_aborted_login(&self, slug: &str) -> Result<()> {
         let postmaster = self.fleet.postgres("vn-1")?.pid().and_then(Pid::from_raw);
         let postmaster = postmaster.context("PostgreSQL is down")?;
@@ -175,7 +175,7 @@ impl ExportFixture<'_> {
         Ok(())
     }
 
-    /// Checks that `reeve` does not overwrite a file that was edited by hand, or a certificate that it did not write.
+    /// Checks that `reeve` refuses to overwrite a hand-edited file or a certificate from another source.
     /// Also checks that invalid `--user` values are refused.
     fn keeps_what_was_added(&self) -> Result<()> {
         for (verb, named, edited, added) in [
@@ -205,8 +205,9 @@ impl ExportFixture<'_> {
         let help = text(&self.reeve("pgbouncer-ini --help").output()?);
         let retry = help.lines().find(|line| line.contains("server_login_retry ="));
         let retry = retry.context("the help does not show a value for server_login_retry")?.trim();
-        // A pool of one connection ensures that no login to PostgreSQL is in progress when the rotation reloads
-        // PgBouncer. A reload would abort such a login, and PgBouncer would refuse new clients until it retries.
+        // The password rotation later reloads PgBouncer. If PgBouncer were logging in to PostgreSQL at that moment,
+        // the reload would abort the login, and new clients would be refused until the retry. With a pool size of 1,
+        // the only connection is already open by then.
         let settings = format!(
             "[pgbouncer]\n{retry}\ndefault_pool_size = 1\n\
              listen_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\nauth_type = hba\nauth_hba_file = {}\n\

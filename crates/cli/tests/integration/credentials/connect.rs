@@ -257,8 +257,8 @@ fn rotation_waits_for_neither_psql_nor_a_url(home: &Home) -> Result<()> {
 }
 
 fn an_admin_is_told_how_to_get_an_identity(home: &Home) -> Result<()> {
-    // `reeve dev` pairs its `dev` context with a `dev-sql` context that has a service identity. An admin of a real
-    // cluster has no such second context. To imitate that, copy `dev` to a new name.
+    // `reeve dev` creates two contexts: `dev` for the admin, and `dev-sql` with a service identity. An admin of a
+    // real cluster starts without a `-sql` context. To imitate such an admin, copy only `dev` to the name `real`.
     let path = home.0.path().join("my config&more/config.toml");
     let mut contexts = reeve_cli::context_file::Contexts::load(&path)?;
     contexts.contexts.insert("real".to_owned(), contexts.contexts["dev"].clone());

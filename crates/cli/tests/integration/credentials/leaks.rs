@@ -1,4 +1,5 @@
-//! No password, token or key appears in clear text outside its own owner-only file.
+//! Checks that no password, token or key leaks. A secret may appear in clear text only in the file that is meant to
+//! store it, and that file must be readable only by its owner.
 //!
 //! The test searches a fleet's files, HTTP pages, responses, process arguments and environments, and a service's log.
 
@@ -21,11 +22,12 @@ use crate::fixtures::leak_scan::{
 };
 
 /// A log filter that enables `trace` everywhere except in `h2`. At `trace`, `h2` would log a hundred more lines per
-/// frame, which would make the logs too large to search. The extra lines show no more of a frame's content.
+/// frame, which would make the logs too large to search. Those lines contain no additional frame data, so they could
+/// not reveal a leak.
 const LOUD: &str = "trace,h2=debug";
 
-/// Wraps the registry binary in a script that first copies the bootstrap file to `kept`. The test needs the copy
-/// because the first node wipes the original.
+/// Wraps the registry binary in a script that first copies the bootstrap file `founded_on` to `kept`. The test needs
+/// the issuing CA's key from that file, and the first node wipes the original.
 fn programs(founded_on: &Path, kept: &Path) -> Result<Binaries> {
     let found = Binaries::find()?;
     let text = format!(

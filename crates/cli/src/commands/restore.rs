@@ -31,7 +31,7 @@ pub struct Restore {
     /// The tenant's id or slug
     #[arg(required = true)]
     tenant: Option<String>,
-    /// A backup's id, or `latest`, which is the default with --mask
+    /// A backup's id, or `latest`; with --mask, the default is `latest`
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// The point in time to restore to

@@ -48,7 +48,7 @@ struct End {
 pub struct Logout {
     /// End all of your sessions, in every browser and on every machine
     ///
-    /// An enrolled certificate keeps working.
+    /// A certificate from `reeve cluster enroll` keeps working.
     #[arg(long)]
     all: bool,
 }

@@ -21,7 +21,7 @@ use crate::output::moving::Plan as Inspection;
 use crate::session::Session;
 
 const NOT_MOVED: &str = "no tenant was moved";
-/// How many times the plan may be recomputed. Each new plan excludes the tenants that turned out to be unable to move.
+/// How many times the plan may be recomputed. If a tenant in the plan cannot move, the next plan excludes that tenant.
 const REPLANS_MAX: usize = 50;
 
 const HELP: &str = "Examples:
@@ -49,7 +49,7 @@ pub struct Rebalance {
     /// Treat groups as even if their sizes differ by less than this [default: 1GB]
     #[arg(long, value_parser = size::with_unit, value_name = "SIZE")]
     min_size_gap: Option<u64>,
-    /// The most tenants to move, 1 to 1000 [default: 100]
+    /// The maximum number of tenants to move, 1 to 1000 [default: 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     max_moves: Option<u32>,
     #[command(flatten)]
@@ -92,7 +92,7 @@ pub async fn run(args: Rebalance, session: &Session) -> Result<(), Failure> {
     verdict
 }
 
-/// Gets a plan from the registry, and asks each proposed tenant's agent whether the tenant can move as requested.
+/// Gets a plan from the registry. For each tenant in the plan, asks the agent whether the requested move is possible.
 /// If some tenants cannot move, excludes them and gets a new plan.
 async fn make_plan(args: &Rebalance, options: MoveArgs, session: &Session) -> Result<Plan, Failure> {
     let mut request = v1::GetRebalancePlanRequest {

@@ -29,7 +29,7 @@ pub(super) struct Move {
     size_bytes: u64,
     query_seconds_per_second: f64,
     reason: String,
-    /// The result of the tenant's inspection by the source group's agent.
+    /// The agent of the source group has inspected the tenant for this move. This field holds the result.
     plan: Inspection,
     pub outcome: Outcome,
     pub operation: Option<String>,
@@ -116,8 +116,8 @@ impl Plan {
         self.groups.iter().filter(|group| group.left_out.is_none()).count()
     }
 
-    /// Fails if missing measurements leave fewer than two groups to compare. Also fails if the plan has moves that
-    /// would fail.
+    /// Fails if fewer than two groups can be compared because measurements are missing. Also fails if the plan has
+    /// moves that would fail.
     pub fn verdict(&self) -> Result<(), Failure> {
         let reasons = self.groups.iter().filter_map(|group| group.left_out.as_ref());
         let not_checked = reasons.filter(|why| why.starts_with(NOT_CHECKED)).count();

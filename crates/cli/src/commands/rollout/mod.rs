@@ -121,9 +121,9 @@ pub async fn run(args: Rollout, session: &Session) -> Result<(), Failure> {
                 // and a newer one may have started while the prompt was open.
                 Ok(id) if asks => target.rollout = id,
                 Err(failure) if asks => return Err(failure),
-                // Without a prompt, the dry run in `confirm_rollback` is only for information, so its error is
-                // ignored. The real request below normally reports the same error. The exception is a retry with the
-                // request id of a successful rollback, which succeeds.
+                // Without a prompt, `confirm_rollback` only prints information, so ignore its error. The real request
+                // below normally reports the same error. But if the user repeats a successful rollback with the same
+                // request id, the real request must succeed.
                 _ => {}
             }
             manage(session, target, only(Action::Rollback), "rolled back", wait).await

@@ -47,7 +47,7 @@ pub(super) struct Report {
 }
 
 impl HistoryArgs {
-    /// Computes how a push of `folder` changes the history. `channel` is empty if nothing has been pushed to it yet.
+    /// Computes how a push of `folder` changes the history. On the first push, `channel` has only default values.
     pub(super) fn changes<'a>(
         &self,
         folder: &'a Folder,
@@ -81,15 +81,15 @@ impl HistoryArgs {
                 repair.push(file.name.clone());
             }
         }
-        // Once a channel has accepted a version out of order, the channel and the folder list the versions in
-        // different orders. Later pushes do not need `--allow-out-of-order` for that difference.
+        // If an earlier push added a version out of order, the channel and the folder list the versions in different
+        // orders. Accept that existing difference without `--allow-out-of-order`.
         let places = files.iter().filter_map(|file| versions.iter().position(|old| old.name == file.name));
         let is_sorted_by_name = !matches!(folder.layout, Layout::Manifest | Layout::GolangMigrate);
         let out_of_order = self.allow_out_of_order || (is_sorted_by_name && !places.is_sorted());
         Ok(Changes { repair, squash, out_of_order })
     }
 
-    /// Returns warnings about files that the push skips or removes, because the user may not expect that.
+    /// Returns warnings about files that the push skips or removes.
     pub(super) fn warnings(&self, folder: &Folder, channel: &v1::SchemaChannel) -> Vec<String> {
         let mut warnings = Vec::new();
         let names = channel.repeatables.iter().map(|old| old.name.as_str());

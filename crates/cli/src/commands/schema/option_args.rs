@@ -18,8 +18,8 @@ pub(super) struct OptionArgs {
     role: Vec<(String, String)>,
     /// Which privileges the application's role gets
     ///
-    /// With `stated`, the role gets only the privileges that the files grant. Otherwise it gets its privileges
-    /// automatically, except those that a file revokes. Later pushes keep this setting.
+    /// With `stated`, the role gets only the privileges that the files grant. Otherwise Reeve grants the privileges
+    /// automatically, except for any privilege that a file revokes. Later pushes keep this setting.
     #[arg(long, value_parser = GRANTS)]
     grants: Option<String>,
     /// How to treat a table that has row-level security but no policy

@@ -105,8 +105,9 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     })?;
     let pushed: Vec<&str> = before.versions.iter().map(|version| version.name.as_str()).collect();
     folder.follow_order(&pushed);
-    // The registry does not give older agents a channel that has options. If only a recent agent can run this folder,
-    // send the options even when they all have their default values. That keeps the channel away from older agents.
+    // Older agents cannot run some folders, such as those in the Atlas layout. The registry never sends a channel
+    // that has options to an older agent. So for such a folder, send the options even if they all have default
+    // values.
     let needs_options = before.options.is_some()
         || merged != Default::default()
         || folder.bootstrap.is_some()
@@ -171,8 +172,8 @@ pub async fn run(args: Push, session: &Session) -> Result<(), Failure> {
     args.trial.print(session, would, result)
 }
 
-/// Runs the files on a scratch database, which is called a trial. If a trial is not possible, checks the syntax of the
-/// new files.
+/// Does a trial run of the files on a scratch database. If a trial run is not possible, checks the syntax of the new
+/// files.
 async fn check(
     args: &Push,
     session: &Session,

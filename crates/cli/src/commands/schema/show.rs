@@ -22,7 +22,7 @@ use crate::session::Session;
 pub struct Show {
     /// The channel's name
     channel: String,
-    /// A version's name such as V3, or its number, or the name of a repeatable migration or seed
+    /// A version's name (such as V3) or number, or the name of a repeatable migration or seed
     #[arg(id = "migration", value_name = "VERSION")]
     version: Option<String>,
 }

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{Freshness, Page, Show, col, cut, pairs, table, time};
 use crate::session::Session;
 
-/// Without `--tenants`, the command lists only tenants that are behind, and at most this many.
+/// The maximum number of tenants to list without `--tenants`.
 const NAMED_MAX: u32 = 20;
 
 /// Count a channel's tenants by version, and name those that are behind
@@ -134,7 +134,7 @@ struct Tenant {
     id: String,
     slug: String,
     version: u32,
-    /// The versions that the tenant has applied after a gap. The first missing version is `version + 1`.
+    /// If the tenant has not applied `version + 1`, this lists the higher versions that the tenant has applied.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     later_versions: Vec<u32>,
     wanted_version: u32,

@@ -1,4 +1,4 @@
-//! Waits for a trial, which runs the migrations of a push or an import on a scratch database.
+//! Waits for a trial to finish. In a trial, the migrations of a push or an import run on a scratch database.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::wait::{self, ExpectedOutcome};
 const REMINDER: Duration = Duration::from_secs(30);
 const ERRORS_SHOWN_MAX: usize = 10;
 
-/// The check that a push has passed.
+/// Records how the files of a push were checked.
 #[derive(Debug, Serialize)]
 pub(super) struct Check {
     /// "trial", "syntax" or "none".

@@ -1,4 +1,4 @@
-//! Sends a folder to the registry: checks the push, uploads the chunks that are missing, then commits it.
+//! Pushes a migration folder to the registry: validates the push, uploads the missing chunks, then commits the push.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub(super) struct Planned<'a> {
     pub(super) plan: v1::PushSchemaResponse,
 }
 
-/// Pushes a folder without a trial.
+/// Pushes a folder without a trial run on a scratch database.
 pub(crate) async fn push_folder(
     api: &Api,
     channel: &str,
@@ -123,8 +123,8 @@ impl Planned<'_> {
 
     /// Whether the push adds or repairs a version that the baseline replaces.
     ///
-    /// Such a version needs a second trial, without the baseline. The first trial runs the baseline instead of the
-    /// version, as a new tenant does. But existing tenants run the version itself.
+    /// New tenants run the baseline, but existing tenants run the version itself. The first trial tests only the
+    /// baseline, so the version needs a second trial without the baseline.
     pub(super) fn stores_squashed(&self) -> bool {
         let is_new = |name| self.plan.added_versions.contains(name) || self.request.repair.contains(name);
         let is_first_push = self

@@ -8,7 +8,7 @@ use crate::args::question;
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// The name of a version, or its number if it has none.
+/// The name of a version, or its number if the name is empty.
 pub(crate) fn label(name: &str, number: u32) -> String {
     if name.is_empty() { number.to_string() } else { name.to_owned() }
 }
@@ -115,8 +115,8 @@ impl Versions {
 
     /// Returns the version's number, if the channel has the version, and the text to send in a request.
     ///
-    /// Older and newer registries must resolve that text to the same version. The text is therefore the version's full
-    /// name. If the name could be mistaken for a number, the text is the version's number instead.
+    /// The text is the version's full name, because older and newer registries resolve a full name in the same way. If
+    /// the name could be mistaken for a number, the text is the version's number instead.
     pub(crate) fn for_request(
         &self,
         session: &Session,
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_found_by_its_name_in_diesels_history_table() {
+    fn a_version_is_found_by_the_name_that_diesel_stores_in_its_history_table() {
         let names = ["00000000000000_setup", "2017-11-23-064836_users"];
         let channel = |names: &[&str]| {
             let version =

@@ -263,7 +263,7 @@ pub struct Channel {
     large_objects: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     search_path: Vec<String>,
-    /// Left out if it is the tool's default.
+    /// Omitted if the channel uses the migration tool's default table.
     #[serde(skip_serializing_if = "String::is_empty")]
     history_table: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_keeps_its_case_and_an_external_server_takes_no_allowlist() {
+    fn the_store_path_is_not_lowercased_and_an_external_server_takes_no_allowlist() {
         let parse = |words: &str| crate::app::command().try_get_matches_from(words.split(' '));
         let matches = parse("reeve setup --store /mnt/Backups --postgres db.example --port 8400").unwrap();
         let (_, setup) = matches.subcommand().unwrap();

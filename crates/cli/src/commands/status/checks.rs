@@ -21,12 +21,12 @@ pub type Found = Result<Vec<Finding>, Failure>;
 /// At most this many problems of one kind are listed. If there are more, a final finding names the command that lists
 /// them all.
 const NAMED_MAX: usize = 10;
-/// How many stuck operations are read. Abandoned operations count towards this limit.
+/// The maximum number of stuck operations to fetch. This includes the abandoned operations, which are not reported.
 const STUCK_READ_MAX: usize = 10_000;
-/// A failed maintenance run is reported for this long. By then, even a weekly job has run again.
+/// A failed maintenance run is reported for this long, which covers the interval of a weekly maintenance job.
 const FAILED_RUN_SECONDS: i64 = 7 * 86_400;
-/// `cluster check` reports a note of one of these kinds when it could not check something. `reeve status` leaves out
-/// notes of other kinds.
+/// The kinds of alarm that mean that something could not be checked. These alarms have the level `Note`. `reeve
+/// status` omits all other alarms with that level.
 const UNCHECKED: [&str; 3] = ["group_unchecked", "key_provider_unchecked", "backup_unknown"];
 
 pub fn registry(view: &ClusterView) -> Vec<Finding> {
@@ -141,7 +141,7 @@ pub async fn locks(session: &Session) -> Found {
 
 pub async fn operations(session: &Session) -> Found {
     let (mut stuck, _) = op::list(session, "", operation::State::Stuck, STUCK_READ_MAX).await?;
-    // An abandoned operation has ended, so nobody can retry or cancel it.
+    // Skip abandoned operations. They stay in the state `Stuck`, but have ended and cannot be retried or cancelled.
     stuck.retain(|operation| operation.end_time.is_none());
     Ok(shorten(stuck.iter().map(of_stuck).collect(), "reeve op ls --state stuck"))
 }
@@ -202,7 +202,7 @@ fn finding(level: Level, what: String, fix: String) -> Finding {
     Finding { level, what, fix }
 }
 
-/// Keeps the worst findings, and names the command that lists the others.
+/// Keeps the `NAMED_MAX` most severe findings. If there are more, adds a hint to run the command `lists_all`.
 fn shorten(mut found: Vec<Finding>, lists_all: &str) -> Vec<Finding> {
     found.sort_by_key(|one| Reverse(one.level));
     if let Some(level) = found.get(NAMED_MAX).map(|next| next.level) {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_operation_is_a_failure_that_names_the_commands_to_run() {
+    fn a_stuck_operation_is_reported_as_a_failure_with_the_commands_to_run() {
         let found = of_stuck(&v1::Operation {
             id: "op_7".to_owned(),
             kind: operation::Kind::Offboard.into(),

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::{self, Page, Show, col, table, time, to_the_second};
 use crate::session::{self, Session};
 
-/// Set when a copy of a tenant is deleted, or keep it
+/// Set or remove the expiry time of a tenant's copy
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("when").required(true).args(["after", "never"]),

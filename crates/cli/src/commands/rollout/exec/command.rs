@@ -20,7 +20,7 @@ use crate::session::Session;
 
 const HOST: &str = "127.0.0.1";
 const LINE_BYTES_MAX: u64 = 64 << 10;
-/// How long output is read after the command has ended. The limit is needed because a background process of the
+/// How long to keep reading output after the command exits. The limit is needed because a background process of the
 /// command may keep the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 /// The variables to remove from the command's environment. They would send libpq to another server, or make libpq
@@ -152,7 +152,7 @@ async fn each_line(pipe: Option<impl AsyncRead + Unpin>, show: &impl Fn(&str)) {
     }
 }
 
-/// When dropped, kills a command that is still running, and the processes that it has started.
+/// A guard that kills the command and its child processes, if it is dropped while the command is still running.
 struct ProcessGroup(Child);
 
 impl Drop for ProcessGroup {

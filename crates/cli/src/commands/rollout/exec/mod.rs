@@ -183,8 +183,8 @@ async fn stop_requested(session: &Session) -> Failure {
     Failure::new(exit, "the migration was stopped", why).fix("run this again to resume")
 }
 
-/// Pauses the rollout immediately. Otherwise the rollout would pause only after an agent had waited a minute for this
-/// command to connect.
+/// Pauses the rollout before `reeve` exits. Without this call, the rollout would pause only after an agent had waited
+/// a minute for `reeve` to connect.
 async fn pause(session: &Session, id: &str, failure: Failure) -> Failure {
     let request = v1::ManageRolloutRequest {
         request_id: reeve_client::request_id(),

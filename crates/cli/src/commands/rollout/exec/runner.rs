@@ -19,9 +19,9 @@ use crate::session::Session;
 use crate::{transfer, wait};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long to wait after an attempt before connecting again. The operation's progress shows the port on which the
-/// agent listens, and still shows the finished attempt's port until the agent's next heartbeat. After this wait, any
-/// port that is shown belongs to a new attempt.
+/// How long to wait after a migration attempt before connecting to the agent again. The registry reports the port on
+/// which the agent listens, but keeps reporting the old port until the agent's next heartbeat. After this wait, a
+/// reported port belongs to a new attempt.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Runner<'a> {

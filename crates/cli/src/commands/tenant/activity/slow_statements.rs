@@ -11,7 +11,7 @@ pub struct SlowLog {
     pub threshold_ms: u32,
     /// Newest first.
     pub statements: Vec<SlowStatement>,
-    /// The members that currently log no slow statements, each with the reason.
+    /// The members that currently cannot log slow statements, each with the reason.
     pub not_checked: Vec<String>,
 }
 

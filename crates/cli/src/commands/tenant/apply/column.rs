@@ -55,7 +55,7 @@ impl Column {
             return Ok(Column::Ignored);
         }
         let (prefix, key) = heading.split_once('.').unwrap_or((heading, ""));
-        // Convert the key to lower case only if the prefix has capitals too. In `SETTING.BEDS` the capitals are just
+        // Convert the key to lower case only if the prefix contains capitals. In `SETTING.BEDS` the capitals are just
         // formatting, but in `setting.maxBeds` the capital is part of the name.
         let key = match prefix.contains(char::is_uppercase) {
             true => key.to_lowercase(),
@@ -112,7 +112,7 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
 }
 
-/// Where a tenant is in its file: a row as a spreadsheet numbers it, or a line of YAML.
+/// A tenant's position in the file: the row number that a spreadsheet shows, or the line number in YAML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Position {
     Row(u64),

@@ -1,4 +1,4 @@
-//! Reads a tenant list as text, whatever encoding a spreadsheet or an editor saved it in.
+//! Reads the file of a tenant list, detects its encoding, and decodes it to text.
 
 use std::io::Read;
 use std::path::Path;

@@ -71,7 +71,8 @@ pub async fn run(mut args: Apply, session: &Session) -> Result<(), Failure> {
     };
     let file = file::read(&args.file).map_err(unreadable)?;
     if args.channel.is_none() {
-        // If no default can be chosen, only the new tenants whose rows have no channel are refused.
+        // Ignore an error here. A default channel is needed only for a new tenant whose row names no channel, and
+        // that row is refused later.
         args.channel = super::default_channel::for_new_tenant(session).await.ok();
     }
     if file.is_windows_1252 {

@@ -29,7 +29,7 @@ pub(super) struct Step {
     pub action: Action,
     /// Descriptions of the changes, for the report.
     pub details: Vec<String>,
-    /// The claims that move from this tenant to the tenant of another row.
+    /// The claims (domains, headers or subjects) that the file moves from this tenant to another tenant.
     pub hands_over: BTreeSet<Claim>,
 }
 
@@ -211,7 +211,7 @@ fn creation_details(request: &v1::CreateTenantRequest, entry: &Entry) -> Vec<Str
     given.chain(entry.edit(&v1::Tenant::default()).changes()).collect()
 }
 
-/// Refuses a row that would change a column which `tenant apply` sets only for new tenants.
+/// Some columns apply only to new tenants. Refuses the row if such a column differs from the existing tenant's value.
 async fn check_fixed_columns(session: &Session, entry: &Entry, tenant: &v1::Tenant) -> Result<(), Failure> {
     if tenant.state() == State::Deleting {
         let why = format!("{} is being deleted; wait until it is gone, or remove the row", tenant.slug);

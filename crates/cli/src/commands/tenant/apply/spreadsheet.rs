@@ -63,8 +63,8 @@ fn records(text: &str, delimiter: u8) -> impl Iterator<Item = Record> {
     // The reader cannot fail, because the input is in memory and rows may differ in length. If it did fail, `rows`
     // would notice that `END` is missing.
     let records = reader.into_byte_records().map_while(Result::ok).map(move |record| {
-        // Blank lines count toward the row number. The `csv` crate skips them, but reports a record's position as the
-        // start of the blank lines before it.
+        // Blank lines count toward the row number, but the `csv` crate skips them. A record's position points to the
+        // first skipped line, so count the blank lines from there.
         let start = record.position().map_or(0, |position| position.byte() as usize);
         let blank = text.as_bytes().iter().skip(start).take_while(|byte| **byte == b'\n');
         number += blank.count() as u64 + 1;

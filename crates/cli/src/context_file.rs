@@ -103,8 +103,8 @@ pub(crate) fn add(path: &Path, name: &str, context: Context) -> Result<()> {
     contexts.save(path)
 }
 
-/// Removes the context `name`, whose cluster is gone. `before` is what the file contained before that context was
-/// added. If `before` has an older context of the same name, the older context is restored.
+/// Removes the context `name` after its cluster has been removed. `before` is a copy of the file from before that
+/// context was added. If the copy has an older context of the same name, the older context is restored.
 pub fn forget(name: &str, before: Contexts) -> Result<()> {
     forget_in(&path()?, name, before)
 }

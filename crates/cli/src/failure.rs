@@ -38,7 +38,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command did not do what was asked.
+/// The error of a failed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub exit: Exit,
@@ -139,7 +139,7 @@ impl From<reeve_client::Error> for Failure {
             (Error::Denied(_), _) => Exit::Auth,
             (Error::Refused(rpc_error), _) => exit_of_code(rpc_error.status().code()),
             (Error::Invalid { .. }, _) => Exit::Usage,
-            // This arm covers errors that only services get, and variants that are newer than this program.
+            // This arm covers errors that occur only in applications that use the client library, and any new variants.
             _ => Exit::Error,
         };
         let why = match &error {

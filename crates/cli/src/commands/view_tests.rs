@@ -159,7 +159,7 @@ a        t_0123456789ab  active  vn      vn-1   6       a.example";
 }
 
 #[test]
-fn a_tenants_page_begins_with_its_state() {
+fn tenant_status_begins_with_the_state() {
     let status = crate::commands::tenant::views::Status {
         growth: None,
         health: None,

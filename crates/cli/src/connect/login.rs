@@ -57,8 +57,8 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
         };
     };
     read(sql, target).await.map_err(|failure| match failure.exit {
-        // The rights or scope of the `-sql` context may be the cause. Name that context in the error, because the
-        // user did not choose it.
+        // The `-sql` context may lack access to this tenant. Name that context in the error, because the user did not
+        // choose it.
         Exit::Auth | Exit::NotFound => {
             let name = sql.flags().context.as_deref().unwrap_or_default();
             failure.doing(format!("context {name} cannot connect to {}", target.tenant))
@@ -67,8 +67,8 @@ async fn fetch_as(session: &Session, sql: Option<&Session>, target: &Target) -> 
     })
 }
 
-/// Returns a session for the `-sql` context, if that context exists. Returns `None` if flags name an identity, or if
-/// the `-sql` context belongs to another cluster.
+/// Returns a session for the `-sql` context, if that context exists. Returns `None` if the user passed `--cert`,
+/// `--key` or `--ca`, or if the `-sql` context belongs to another cluster.
 fn sql_session(session: &Session) -> Option<Session> {
     let flags = session.flags();
     if flags.cert.is_some() || flags.key.is_some() || flags.ca.is_some() {
@@ -181,8 +181,8 @@ async fn read_credential(session: &Session, tenant_id: &str) -> Result<v1::GetCr
     Ok(credential)
 }
 
-/// Stores the server's CA certificate next to the context file. The file is named after its content, so that a later
-/// certificate does not overwrite a file that a printed URL refers to.
+/// Stores the server's CA certificate next to the context file. The file's name is a hash of the certificate. A new
+/// certificate therefore gets a new file, and URLs that refer to the old file are not affected.
 pub(crate) fn store_ca(pem: &str) -> Result<PathBuf, Failure> {
     let name = format!("{}.crt", hex::encode(&Sha256::digest(pem)[..8]));
     let path = context_file::path()?.with_file_name("server-ca").join(name);

@@ -8,9 +8,9 @@ pub const CONNECT_TIMEOUT_S: &str = "3";
 
 /// Returns the primary, then the standbys that are caught up, then the other members of the group.
 ///
-/// The order matters because libpq gives up at the first host that refuses the login. A standby refuses the login
-/// until it has replayed the WAL that creates the tenant and sets its password. A caught-up standby has already
-/// replayed that WAL, and a failover promotes a caught-up standby.
+/// The order matters because libpq gives up at the first host that refuses the login. A lagging standby refuses the
+/// login if it has not yet replayed the WAL that creates the tenant and sets its password. After a failover, the new
+/// primary is one of the caught-up standbys, so libpq must try those before a lagging standby.
 pub fn primary_first<'a>(primary: &'a v1::Endpoint, resolution: &'a v1::Resolution) -> Vec<&'a v1::Endpoint> {
     let mut servers: Vec<_> = resolution.members.iter().filter(|member| *member != primary).collect();
     servers.sort_by_key(|member| !resolution.read.contains(member));

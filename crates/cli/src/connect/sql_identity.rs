@@ -74,7 +74,7 @@ impl Identity {
 /// Enrolls `admin-psql` again if `context` holds an expired certificate of that service. Any other identity is left
 /// alone.
 ///
-/// The certificate often expires unrenewed, because it lasts one day and a person does not run `reeve psql` every day.
+/// Expiry is common, because the certificate lasts one day and is renewed only when it is used, as by `reeve psql`.
 pub(super) async fn replace_if_expired(admin: &Session, context: &Context) -> Result<(), Failure> {
     let is_due = Credentials::from_files(&context.cert, &context.key, &context.ca)
         .is_ok_and(|held| has_id(&held.spiffe().to_string()) && held.not_after() <= SystemTime::now());
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_service_with_that_name_is_this_identity() {
+    fn has_id_matches_only_the_service_admin_psql() {
         assert!(has_id("spiffe://main/svc/admin-psql"));
         assert!(!has_id("spiffe://main/person/admin-psql") && !has_id("spiffe://main/svc/admin-psql-2"));
     }

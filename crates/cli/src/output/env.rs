@@ -54,8 +54,8 @@ impl Variables {
         }
     }
 
-    /// Adds a variable. If the name is taken, adds a numeric suffix. That happens when two keys, such as `a-b` and
-    /// `a_b`, map to the same name.
+    /// Adds a variable. Two keys, such as `a-b` and `a_b`, can map to the same name. The later variable then gets a
+    /// numeric suffix.
     fn add(&mut self, name: &str, value: String) {
         let mut free = name.to_owned();
         let mut n = 2;

@@ -1,4 +1,5 @@
-//! The output formats. A format that a verb does not support is a usage error, reported before the verb runs.
+//! The output formats. If a subcommand does not support the requested format, it fails with a usage error before it
+//! runs.
 
 use clap::ValueEnum;
 
@@ -20,7 +21,7 @@ pub enum OutputFormat {
     Env,
 }
 
-/// Returns a usage error if the verb at `path` does not support this format or `--columns`.
+/// Returns a usage error if the subcommand `path`, such as `tenant ls`, does not support this format or `--columns`.
 pub fn refuse(path: &str, format: OutputFormat, columns: &[String]) -> Option<String> {
     let verb = verbs::find(path)?;
     if !verb.formats.contains(&format) {

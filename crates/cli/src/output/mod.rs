@@ -58,7 +58,7 @@ pub trait Show: ToJson {
         yaml(&self.to_json())
     }
 
-    /// The identifiers that `-o name` prints. Only lists override this method, because only verbs that print a list
+    /// The identifiers that `-o name` prints. Only lists override this method, because only commands that print a list
     /// accept `-o name`.
     fn names(&self) -> Vec<String> {
         Vec::new()

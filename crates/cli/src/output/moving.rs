@@ -89,7 +89,7 @@ impl fmt::Display for MoveProgress {
     }
 }
 
-/// Whether a move is online, and the pause that it is expected to have.
+/// Whether a move is online, and how long it is expected to pause the tenant.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Plan {
     /// Whether the move is online. `None` if that was not checked.
@@ -123,9 +123,9 @@ impl From<&v1::MoveStatus> for Plan {
                 ..Plan::default()
             },
             Some(plan) => Plan::offline(plan.obstacles.clone(), offline_ms),
-            // An empty `from_group` means an import. An import has no plan, but the CLI has already checked that the
-            // import can be online. If a move has no plan, the tenant's database has not been inspected yet, so
-            // `online` is unknown.
+            // A move has no plan until its database has been inspected, so `online` is still unknown. An import,
+            // which has an empty `from_group`, never has a plan. For an import, the CLI has already checked that it
+            // can run online.
             None if status.online => {
                 Plan { online: status.from_group.is_empty().then_some(true), ..Plan::default() }
             }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_is_called_online_only_after_its_inspection() {
+    fn a_move_is_shown_as_online_only_after_its_database_was_inspected() {
         let pause = |online, obstacles: Option<&[&str]>| {
             let status = v1::MoveStatus {
                 from_group: "vn-1".to_owned(),

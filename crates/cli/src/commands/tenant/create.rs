@@ -52,7 +52,7 @@ pub struct Create {
     zone: Option<String>,
     /// Keep the tenant only on members that are encrypted at rest
     ///
-    /// A member whose encryption has been attested also qualifies.
+    /// A member also qualifies if an operator has attested that its disks are encrypted.
     #[arg(long)]
     require_encryption: bool,
     /// Display name
@@ -64,7 +64,7 @@ pub struct Create {
     /// IP ranges that may connect; by default the fleet's allowlist
     #[arg(long, value_delimiter = ',', value_name = "CIDRS")]
     allow: Vec<String>,
-    /// Connection limit, in total for the tenant's roles
+    /// The total connection limit for all of the tenant's roles
     #[arg(long, value_name = "N")]
     connections: Option<u32>,
     /// Labels

@@ -9,11 +9,13 @@ pub(super) const PREFERRED: &str = "ehr";
 
 /// The channel for a new tenant: [`PREFERRED`] if that channel exists, and otherwise the only channel.
 pub(super) async fn for_new_tenant(session: &Session) -> Result<String, Failure> {
-    // A caller may be allowed to create tenants but not to list channels. The registry checks the channel in any case.
+    // Ignore an error from listing the channels, because a caller that can create tenants may lack that permission.
+    // The registry validates the chosen channel anyway.
     preferred_or_only(&names(session).await.unwrap_or_default())
 }
 
-/// The channel for a database that already has a schema. Among several channels, only the operator knows the right one.
+/// The channel for a database that already has a schema. Fails unless there is exactly one channel, because only the
+/// operator knows which channel matches the schema.
 pub(super) async fn for_existing_database(session: &Session) -> Result<String, Failure> {
     only(&names(session).await?)
 }
@@ -47,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_channel_is_chosen_only_if_it_is_preferred_or_alone() {
+    fn the_default_is_the_preferred_channel_or_the_only_channel() {
         let all = ["app", "lab", "ehr"].map(str::to_owned);
         assert_eq!(preferred_or_only(&[]).unwrap(), "ehr");
         assert_eq!(preferred_or_only(&all[..1]).unwrap(), "app");

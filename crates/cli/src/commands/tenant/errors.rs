@@ -1,5 +1,5 @@
-//! `reeve tenant errors`: shows the full text of a tenant's errors from PostgreSQL's log. The text includes the values
-//! that are redacted when an operation reports the same error.
+//! `reeve tenant errors`: shows the full text of a tenant's errors from PostgreSQL's log. An operation redacts the
+//! values in the errors that it reports, but this command shows those values.
 
 use clap::Args;
 use reeve_client::v1;

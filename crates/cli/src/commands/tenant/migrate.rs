@@ -148,7 +148,7 @@ async fn send(
     Ok(response.map_err(|status| schema::refused(status, stays))?.into_inner())
 }
 
-/// Adds the tenant's current version and the next step to the error of a failed migration.
+/// Extends the error of a failed migration with the tenant's current version and a hint about what to do next.
 fn stopped(
     failure: Failure,
     now: &v1::TenantSchema,

@@ -136,7 +136,7 @@ pub async fn get(session: &Session, named: &str) -> Result<(v1::Tenant, Freshnes
     tenant.ok_or_else(|| Failure::error(format!("{named} was not shown"), "the registry's answer is empty"))
 }
 
-/// Prints a tenant after a change, or as a dry run would leave it.
+/// Prints a tenant after a change. In a dry run, prints how the tenant would look after the change.
 fn print(
     tenant: Option<v1::Tenant>,
     would: String,

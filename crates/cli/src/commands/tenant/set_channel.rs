@@ -73,7 +73,7 @@ struct Place {
     names: schema::Versions,
     channel: String,
     version: u32,
-    /// The versions that the tenant has applied after a gap. The first missing version is `version + 1`.
+    /// If the tenant has not applied `version + 1`, this lists the higher versions that the tenant has applied.
     later_versions: Vec<u32>,
     wanted_version: u32,
 }

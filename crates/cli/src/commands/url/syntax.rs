@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn each_format_escapes_values_and_lists_the_servers_that_its_driver_can_use() {
+    fn each_format_escapes_values_and_only_prisma_omits_the_standby() {
         let login = login(&[("2001:db8::1", 5432), ("standby.example", 5433)]);
         let (password, ca) = ("p%40%3A%2F%3F%23%26%3D%2B%25%20%C3%A9", "/my%20files/a%2Bb%26c.crt");
         let servers = "[2001:db8::1]:5432,standby.example:5433";

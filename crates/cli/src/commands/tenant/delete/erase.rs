@@ -204,9 +204,9 @@ async fn check_copy(session: &Session, copy: &TenantCopy) -> Result<(), Failure>
 
 /// Deletes and erases the copies, with separate calls, so that policies and the audit log apply to each copy.
 ///
-/// The caller erases the original tenant after its copies. A policy may require an approval for each erasure, and an
-/// approval can be used only once. If the tenant were erased first, a run could use up the tenant's approval and then
-/// stop to wait for a copy's approval.
+/// The caller must erase the original tenant last, because a policy may require a single-use approval for each
+/// erasure. If the original came first, the command could use up that approval and then stop because a copy is not
+/// approved yet.
 async fn erase_copies(session: &Session, copies: &[TenantCopy]) -> Result<(), Failure> {
     let mut waiting: Option<Failure> = None;
     for copy in copies {
@@ -251,8 +251,8 @@ async fn delete_copy(
         request_id: reeve_client::request_id(),
         tenant: copy.tenant_id.clone(),
         confirm: copy.slug.clone(),
-        // Take the final backup, but skip its test restore. The erasure may still be rejected, and an undelete then
-        // needs the final backup.
+        // Take the final backup, so that the copy can be undeleted if its erasure is rejected. Skip only the test
+        // restore of that backup.
         skip_drill: true,
         validate_only,
         ..Default::default()

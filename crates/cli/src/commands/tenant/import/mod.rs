@@ -183,8 +183,8 @@ fn history_table(channel: &v1::SchemaChannel) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-/// Loads the dump's object definitions and migration history into a scratch database, if a server has capacity for
-/// such a database.
+/// Loads the dump's object definitions and migration history into a scratch database. Prints a warning instead if no
+/// scratch database is available.
 async fn try_without_rows(
     args: &Create,
     import: v1::Import,

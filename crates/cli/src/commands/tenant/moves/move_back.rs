@@ -1,5 +1,5 @@
-//! `reeve tenant move-back`: returns a tenant to the database that its last move left behind on the former group.
-//! It first shows the writes that would be lost.
+//! `reeve tenant move-back`: returns a tenant to its former group, where its old database was kept after the last
+//! move. The command first shows the writes that would be lost.
 
 use clap::Args;
 use reeve_client::v1;

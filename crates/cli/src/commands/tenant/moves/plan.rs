@@ -182,8 +182,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether a dry run was refused for a reason specific to this tenant or target. Returns false if the cause is the
-/// caller's role or an outage.
+/// Whether a dry run was refused for a reason specific to this tenant or target. Returns false if the registry is
+/// unavailable, or if the caller's role lacks the permission.
 fn is_about_the_move(status: &Status) -> bool {
     let by_policy = reeve_proto::error::info(status).metadata.contains_key("policy");
     let failure = Failure::from(status.clone());

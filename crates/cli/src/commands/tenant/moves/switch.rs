@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::wait::WaitArgs;
 
-/// Switch a tenant to the copy that its move or import keeps current
+/// Finish a move or an import by switching the tenant to its new copy
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  reeve tenant switch cho-ray\n  reeve tenant switch cho-ray --force\n\nThis is for a move or an import that waits because of --switch manual or a maintenance window. The switch begins as soon as the copy is current. If an open transaction delays the switch, the attempt is cancelled and repeated."

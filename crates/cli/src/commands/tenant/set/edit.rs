@@ -85,8 +85,8 @@ impl Edit {
     ) -> v1::UpdateTenantRequest {
         let mut request = v1::UpdateTenantRequest { request_id, validate_only, ..Default::default() };
         let tenant = request.tenant.insert(v1::Tenant { id: self.id, etag: self.etag, ..Default::default() });
-        // Fill in only the selected fields. A repeated request then has the same content, even if the tenant's other
-        // fields have changed in the meantime.
+        // Fill in only the selected fields. A retry with the same request id then sends the same values, even if the
+        // tenant's other fields have changed in the meantime.
         for (path, _) in fields.into_iter().filter(|(_, is_sent)| *is_sent) {
             match path {
                 "claims" => tenant.claims = self.wanted.claims.iter().map(convert::claim).collect(),

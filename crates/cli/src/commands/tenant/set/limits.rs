@@ -67,7 +67,7 @@ impl LimitArgs {
         named.map(|(path, _)| path.to_owned()).collect()
     }
 
-    /// Adds the changes to a request. Fails with the reason if the flags cannot be applied to this tenant.
+    /// Adds the changes to a request. Returns an error message if the flags cannot be applied to this tenant.
     pub fn add_to(&self, request: &mut v1::UpdateTenantRequest, before: &v1::Tenant) -> Result<(), String> {
         let wanted = request.tenant.get_or_insert_default();
         for path in self.paths() {

@@ -1,4 +1,4 @@
-//! Parses tenant settings as people type them, and prints them the same way.
+//! Parses and prints tenant settings in the form `NAME=VALUE`.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_type_of_a_setting_follows_from_how_it_is_written() {
+    fn the_type_of_a_setting_is_inferred_from_its_text() {
         for (typed, json_text) in [
             ("a=TRUE", "true"),
             ("a = -900", "-900"),

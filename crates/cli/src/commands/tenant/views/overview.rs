@@ -26,9 +26,9 @@ pub struct Overview {
 #[derive(Debug, Serialize)]
 pub struct Health {
     pub grade: String,
-    /// The name of the first condition whose grade is `grade`. `message` holds that condition's message. Both fields
-    /// are empty if the grade is good.
+    /// The name of the first health condition that has the tenant's overall grade. Empty if the grade is good.
     pub condition: String,
+    /// The message of that condition. Empty if the grade is good.
     pub message: String,
 }
 

@@ -14,7 +14,7 @@ use crate::output::operation::FinishedOperation;
 use crate::session::Session;
 use crate::wait::{self, ExpectedOutcome};
 
-/// How long to wait for a failed import to be undone. Until it is undone, the tenant's slug stays taken, so an
+/// How long to wait for a failed import to be undone. Until then, the tenant's slug stays taken, so an
 /// immediate retry would fail.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 

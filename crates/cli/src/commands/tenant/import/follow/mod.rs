@@ -39,7 +39,7 @@ pub(super) struct FollowArgs {
     /// With --follow: give up if the source keeps more WAL than this for the import
     #[arg(long, value_parser = crate::args::size::with_unit, default_value = "10GB", value_name = "SIZE", requires = "follow")]
     max_retained_wal: u64,
-    /// Only clean up after an import with --follow that was killed
+    /// Import nothing; only clean up after a killed `--follow` import
     ///
     /// Removes the objects that the killed import left in the database given by --from. No SLUG is needed.
     #[arg(long)]
@@ -79,8 +79,8 @@ pub(super) async fn run(mut import: Import, session: &Session) -> Result<(), Fai
         session,
     )?;
     if import.create.trial.dry_run {
-        // Close these connections to the source first. Otherwise they would block a real import for as long as the
-        // dry run takes to read the whole database.
+        // Close these connections before the dry run reads the whole source database. While they are open, a real
+        // import of that database cannot start.
         drop(closer);
         drop(foreign);
         let (dump, order) = import.read(&channel, None, session).await?;

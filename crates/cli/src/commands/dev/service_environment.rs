@@ -18,7 +18,8 @@ pub(super) struct ServiceEnvironment {
     file: PathBuf,
 }
 
-/// Enrolls `OPERATOR`, and writes the variables to `service.env`. `service` names an identity that is already enrolled.
+/// Enrolls the `OPERATOR` identity, and writes the variables to the file `service.env`. The parameter `service` is the
+/// name of a service identity that must already be enrolled.
 pub(super) async fn prepare(fleet: &Fleet, service: &str) -> Result<ServiceEnvironment> {
     let (operator, _) = enroll_in_folder(fleet, Role::Operator, OPERATOR).await?;
     let identity = std::path::absolute(fleet.dir().join(service))?;

@@ -11,8 +11,8 @@ use reeve_local::Fleet;
 
 use crate::{context_file, files};
 
-/// Enrolls an identity called `name`, and writes a CLI context with the same name. As long as the caller polls the
-/// returned future, the future keeps renewing the identity's certificate.
+/// Enrolls an identity called `name`, and writes a CLI context with the same name. Returns a future that keeps
+/// renewing the identity's certificate for as long as the caller polls the future.
 pub(super) async fn enroll(fleet: &Fleet, name: &str) -> Result<impl Future<Output = ()> + use<>> {
     let nodes = fleet.addresses();
     let (folder, credentials) = enroll_in_folder(fleet, Role::Service, name).await?;

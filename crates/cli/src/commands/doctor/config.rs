@@ -92,8 +92,8 @@ pub(super) fn of_file(path: &Path, named: Option<&str>) -> (Vec<Check>, bool) {
     (checks, is_configured)
 }
 
-/// Checks the context file's mode. The file names the nodes and the trusted CA, so anyone with write access to the
-/// file can redirect the CLI to another fleet.
+/// Checks the context file's permissions. The file specifies the registry nodes and the trusted CA, so anyone who can
+/// write to the file can redirect the CLI to another fleet.
 fn mode(path: &Path, mode: u32) -> Check {
     let fix = format!("chmod 600 {}", path.display());
     let message = format!("its mode is {:04o}", mode & 0o7777);

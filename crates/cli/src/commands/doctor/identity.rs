@@ -117,7 +117,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
         let message = format!("it is not valid for another {}", length(early));
         return Check::failed(kind, question, message, "correct this machine's clock, or wait");
     }
-    // Certificates are backdated by `SKEW`, so subtract `SKEW` from the lifetime.
+    // The CA backdates `not_before` by `SKEW`. That margin does not count as part of the certificate's lifetime.
     let life = leaf.not_after.duration_since(leaf.not_before).unwrap_or_default();
     let message = format!("{} left", length(left));
     match left < soon.min(life.saturating_sub(SKEW) / 2) {
@@ -126,7 +126,7 @@ fn lives(leaf: &Certificate, now: SystemTime, kind: &'static str, question: &str
     }
 }
 
-/// Reads the key, and returns its text if it is valid. No check's message quotes the key.
+/// Reads the key, and returns its text if it is valid. The messages added to `checks` never contain the key.
 fn key(path: &Path, checks: &mut Vec<Check>) -> Option<zeroize::Zeroizing<String>> {
     let text = match fs::read_to_string(path) {
         Ok(text) => zeroize::Zeroizing::new(text),

@@ -21,7 +21,7 @@ use crate::context_file::{Context, Contexts};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A cluster's CAs, and a folder with a client identity that they issued.
+/// A cluster's CAs, and a folder with a client certificate from those CAs.
 struct TestCluster {
     name: &'static str,
     root: Authority,
@@ -143,7 +143,7 @@ fn an_expired_expiring_or_not_yet_valid_certificate_is_reported() {
     only(&aged(8 * HOUR, now - 5 * HOUR), "certificate_lives", Level::Warning, "left");
     all_well(&aged(8 * HOUR, now - 3 * HOUR));
     only(&aged(DAY, now + 5 * HOUR), "certificate_lives", Level::Failure, "not valid for another");
-    // The root is checked in the same way, but its warning comes earlier.
+    // The root certificate is checked too, with a longer warning period. This check runs 60 days before it expires.
     let root = identity::diagnose(&context, now + (3_650 - 30 - 60) * DAY).0;
     assert_eq!(of(&root, "root_lives").result, Level::Warning);
     let root = identity::diagnose(&context, now + 3_650 * DAY).0;
@@ -178,7 +178,7 @@ fn missing_or_invalid_files_are_reported() {
 }
 
 #[test]
-fn a_mismatched_key_or_root_is_reported_and_the_fix_names_it() {
+fn a_mismatched_key_or_root_is_reported_with_a_specific_fix() {
     let (hospital, other) = (TestCluster::founded("hospital"), TestCluster::founded("hospital"));
     let context = hospital.context();
     let key = fs::read(&context.key).unwrap();
@@ -201,7 +201,7 @@ fn configured(dir: &Path, text: &str, mode: u32) -> std::path::PathBuf {
 }
 
 #[test]
-fn the_context_file_must_exist_be_private_parse_and_select_a_fleet() {
+fn each_problem_with_the_context_file_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let hospital = TestCluster::founded("hospital");
     let contexts = Contexts {
@@ -269,7 +269,7 @@ async fn a_server_without_tls_is_reported() {
 }
 
 #[tokio::test]
-async fn a_node_certificate_with_the_wrong_root_identity_or_validity_period_is_reported() {
+async fn a_node_certificate_is_checked_for_its_issuer_its_identity_and_its_validity_period() {
     let hospital = TestCluster::founded("hospital");
     let credentials = hospital.credentials();
     let now = SystemTime::now();

@@ -289,7 +289,7 @@ mod tests {
             assert!(!one.meaning.contains("](") && !one.meaning.contains("##"), "{one:?}");
             assert!(!one.fix.is_empty(), "{one:?}");
             assert!(one.exit > 0, "{one:?}");
-            // Retryable reasons have exit code 6. The exception is NO_CAPACITY, which has the exit code of a conflict.
+            // Retryable reasons have exit code 6. The exception is NO_CAPACITY, which maps to `Exit::Conflict`.
             let again = one.retry != Retry::No;
             assert_eq!(again, one.exit == 6 || one.reason == "NO_CAPACITY", "{one:?}");
         }

@@ -33,8 +33,8 @@ fn by_class(wanted: &str) -> Option<OperationReason> {
         return None;
     }
     let class = rows(SQLSTATE_CLASSES).find(|row| wanted.starts_with(&row.reason));
-    // A code of an unknown class may be a custom SQLSTATE that a migration raised. But a code without any digit is
-    // more likely a typo, so it gets no explanation.
+    // If the class is unknown, the code may be a custom SQLSTATE that a migration raised. Assume so only if the code
+    // contains a digit. Otherwise it is more likely a typo, and gets no explanation.
     let custom = || rows(SQLSTATE_CLASSES).find(|row| row.reason == "other");
     let class = class.or_else(|| wanted.contains(|c: char| c.is_ascii_digit()).then(custom)?)?;
     Some(OperationReason {

@@ -2,7 +2,7 @@
 
 use super::operation::Row;
 
-/// The codes, in the order in which `reeve explain list` prints them.
+/// Each row holds a code, its meaning, and what the user should do. `reeve explain list` prints the rows in this order.
 pub(super) const CODES: &[Row] = &[
     (
         "PREEMPTED",

@@ -2,7 +2,8 @@
 
 use reeve_client::v1::ErrorReason as R;
 
-/// The headings of docs/reference/errors.md, each with its reasons and their meanings. The meanings are Markdown.
+/// The sections of docs/reference/errors.md. Each section has a heading and a list of reasons with their meanings. The
+/// meanings are Markdown. In them, "metadata `x`" means the key `x` in the metadata of the gRPC error's `ErrorInfo`.
 pub(super) const SECTIONS: &[(&str, &[(R, &str)])] = &[
     ("The request", REQUEST),
     ("Authentication and access", CALLER),

@@ -2,7 +2,7 @@
 
 use super::operation::Row;
 
-/// The codes that migrations commonly fail with.
+/// The codes that migrations commonly fail with. Each row holds a code, its meaning, and what the user should do.
 pub(super) const SQLSTATES: &[Row] = &[
     (
         "0A000",

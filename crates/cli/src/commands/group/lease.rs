@@ -36,7 +36,7 @@ pub(super) async fn run(args: Lease, session: &Session) -> Result<(), Failure> {
     let Lease { group, length, options } = &args;
     let change = Change {
         group,
-        // The conversion cannot fail, because the parser allows at most a year.
+        // The conversion to a protobuf duration cannot overflow, because `session::duration` allows at most a year.
         action: Action::SetLease((*length).try_into().unwrap_or_default()),
         reason: &options.reason,
         trial: options.trial,

@@ -180,8 +180,8 @@ impl Change<'_> {
         };
         let is_setting = matches!(self.action, Action::Pause(_) | Action::Resume(_));
         let replication = Some(match self.trial.dry_run && !is_setting {
-            // In a dry run, show the current state instead of the response. The response describes the group as if
-            // the change had just begun, and in the middle of a change even a healthy group looks broken.
+            // In a dry run, fetch and show the group's real state. `status` describes the group as if the change had
+            // just begun, which would make a healthy group look broken.
             true => Replication::from(&ReplicationStatus {
                 durability: status.durability,
                 ..super::status::replication(session, self.group).await?
@@ -243,7 +243,7 @@ pub(super) async fn pause(args: Pause, session: &Session) -> Result<(), Failure>
     let group = &args.group;
     let change = Change {
         group,
-        // The conversion cannot fail, because the parser allows at most a year.
+        // The conversion to a protobuf duration cannot overflow, because `session::duration` allows at most a year.
         action: Action::Pause(args.pause.try_into().unwrap_or_default()),
         reason: &args.reason,
         trial: args.trial,
@@ -353,7 +353,8 @@ impl Standby {
     }
 }
 
-/// Asks for a confirmation, and checks the answer in the CLI. A dry run needs no confirmation.
+/// Fails unless the user confirms with the expected name, in `--confirm` or at a prompt. A dry run needs no
+/// confirmation.
 pub(super) fn confirm(given: Option<String>, stake: &Confirmation, trial: DryRunArgs) -> Result<(), Failure> {
     if confirmed(given, stake, trial)? == stake.expected {
         return Ok(());

@@ -77,8 +77,8 @@ fn priority(text: &str) -> Result<u8, String> {
     }
 }
 
-/// Converts a flag's value to lower case. The parameter `removes` is the keyword that clears the setting, such as
-/// `none`. That keyword is converted to an empty string.
+/// Converts a flag's value to lower case. If the value is the keyword in `removes`, such as `none`, returns an empty
+/// string, which clears the setting.
 fn value(text: &str, removes: &str) -> String {
     Some(text.to_ascii_lowercase()).filter(|text| text != removes).unwrap_or_default()
 }

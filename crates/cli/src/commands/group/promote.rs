@@ -117,8 +117,8 @@ async fn run(args: Promotion, action: Action, session: &Session) -> Result<(), F
     let after = wait::for_replication(session, group, begun.clone(), primary_pending).await?;
     let new = primary(session, group).await?;
     let after = wait::for_rejoin(session, group, &old, after).await;
-    // An earlier run with the same `--request-id` may already have changed the primary. In that case `old` is already
-    // the new primary, so take the old primary's name from the history.
+    // An earlier run with the same `--request-id` may have changed the primary before this run started. The variable
+    // `old` then names the new primary, so look up the former primary in the history instead.
     let is_repeat = session.flags().request_id.is_some() && begun.phase() == ReplicationPhase::Steady;
     let old = match after.history.first() {
         Some(last) if is_repeat => &last.from,
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_says_whether_the_wanted_member_became_the_primary() {
+    fn the_exit_code_shows_whether_the_requested_member_became_the_primary() {
         for (wanted, new, is_cancelled, exit) in [
             (Some("b"), "b", false, None),
             (None, "c", false, None),

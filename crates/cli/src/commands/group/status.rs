@@ -12,7 +12,7 @@ use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
 /// How long `group get` waits for the registry's leader before it falls back to a stale read. The timeout is short,
-/// because a node without a leader holds a call until the call's deadline.
+/// because without a leader, a registry node keeps the call waiting until the timeout expires.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds a request whose timeout is `--timeout` if given, and otherwise the short `LEADER_TIMEOUT`.
@@ -53,9 +53,9 @@ pub(super) async fn show(name: &str, session: &Session) -> Result<(), Failure> {
     };
     let (group, replication) = match read(Level::Linearizable(Default::default())).await {
         Ok(group) if group.external.is_some() => return session.print(&group),
-        // A group with one member normally has no replication to show. But if the registry was restored from a
-        // backup, the group may be waiting for a standby that is missing from that backup. Errors are ignored,
-        // because an older registry does not implement `GetReplication`.
+        // Show replication for a group with one member only if the group is blocked. That can happen after the
+        // registry is restored from a backup: the group may wait for a standby that the restored registry does not
+        // list. Ignore errors, because an older registry does not implement `GetReplication`.
         Ok(group) if group.members.len() < 2 => {
             let status = replication_now(session, name).await.ok();
             let waiting = status.filter(|status| !status.blocker.is_empty());

@@ -11,8 +11,8 @@ use crate::session::Session;
 const POLL: Duration = Duration::from_millis(200);
 /// After this time, the command prints the name of the agent that it is waiting for.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
-/// How long to wait for a former primary to rejoin as a standby. A member that needs a rewind or a new clone can take
-/// much longer. The command does not wait that long, because the promotion has already succeeded.
+/// How long to wait for a former primary to rejoin as a standby. Rejoining can take much longer if the member needs
+/// `pg_rewind` or a new clone. The command need not wait for that, because the new primary is already promoted.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Fetches the group's settings and their current state.
@@ -23,7 +23,7 @@ pub(super) async fn fetch(session: &Session, group: &str) -> Result<GroupConfig,
 }
 
 /// Polls until `is_busy` is false for every member, ignoring agents that are too old to apply settings. In a group
-/// with standbys, prints the text `done` for each member that finishes.
+/// with standbys, also prints a line whenever a member finishes: the member's name, followed by the argument `done`.
 pub(super) async fn until_done(
     session: &Session,
     mut config: GroupConfig,
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_former_primary_that_is_rejoining_is_waited_for() {
+    fn a_former_primary_counts_as_rejoining_only_while_it_is_becoming_a_standby() {
         for (new, old, region, streaming, in_quorum, expected) in [
             (Primary, Stopped, "vn", false, false, true),
             (Primary, Standby, "vn", true, false, true),

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::session::Session;
 
-/// A person's login on this machine.
+/// A person's Unix account on this machine.
 pub(crate) struct Account {
     /// The login name. It is empty if the environment has none.
     pub name: String,
@@ -84,8 +84,8 @@ impl Account {
         Ok(context)
     }
 
-    /// Enrolls the identity with which `reeve psql` reads passwords, and saves it as the cluster's `-sql` context. If
-    /// that context holds an identity that the person enrolled by hand, nothing is changed.
+    /// Enrolls the identity that `reeve psql` uses to read passwords, and saves it as the context `CLUSTER-sql`. Does
+    /// nothing if that context holds an identity that the person enrolled by hand.
     pub(crate) async fn save_sql_identity(&self, cluster: &str, admin: &Session) -> Result<(), Failure> {
         let (name, folder) = (sql_context(cluster), self.folder(cluster).join("sql"));
         let [ca, cert, key] = ["root.crt", "client.crt", "client.key"].map(|file| folder.join(file));

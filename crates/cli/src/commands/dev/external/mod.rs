@@ -107,7 +107,7 @@ impl External {
         added.context("starting the agent of the external group")?;
         self.keep(Some(cluster_id))?;
         stage_done("external group ready", begun.elapsed());
-        // Pass 0 for `pitr_days`, because Reeve does not archive an external server's WAL.
+        // Use 0 days of point-in-time recovery, because Reeve does not archive an external server's WAL.
         fleet.add_backup_stores(0).await
     }
 
@@ -194,7 +194,8 @@ impl Borrowed {
         })
     }
 
-    /// Writes the agent's files to `dir`, and starts the forwarder if one is needed.
+    /// Returns the address and login for the agent, and writes the password to a file in `dir`. If the server is
+    /// reached without TLS, also starts a TLS forwarder in front of it.
     async fn address(&mut self, dir: &Path) -> Result<ExternalAddress> {
         let (url, password_file) = (&self.server.url, dir.join("password"));
         self.password_file = Some(password_file.clone());

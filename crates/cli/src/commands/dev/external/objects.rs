@@ -1,4 +1,4 @@
-//! Finds and drops one cluster's databases and roles in a user's server.
+//! Finds and drops the databases and roles that one Reeve cluster has created in a user's PostgreSQL server.
 //!
 //! This module identifies the cluster's objects by the same rules as the agent (`reeve_database::server::sharing`),
 //! never by name alone. A role belongs to the cluster if the cluster's marker role (`ctl_mark_…`) is a member of that
@@ -24,8 +24,8 @@ const OURS: &str = "WITH mark AS (SELECT oid, right(rolname, 8) AS suffix FROM p
         WHERE r.oid = mark.oid OR r.oid IN (SELECT roleid FROM pg_auth_members WHERE member = mark.oid))";
 const DATABASES: &str = "SELECT quote_ident(datname) FROM pg_database \
     WHERE datdba IN (SELECT oid FROM ours WHERE is_owner) ORDER BY datname DESC";
-/// Lists the cluster's roles in the order in which they are dropped. The marker role comes last, because if a removal
-/// fails halfway, the next attempt needs the marker role to find the remaining roles.
+/// Lists the cluster's roles in the order in which they are dropped. The marker role comes last, so that a retry after
+/// a partial failure can still use it to find the remaining roles.
 const ROLES: &str = "SELECT quote_ident(rolname) FROM ours ORDER BY is_mark, rolname";
 /// Ends the sessions of the cluster's roles. Also ends the agent's sessions, which may still be running a statement.
 const END_SESSIONS: &str = "SELECT pg_terminate_backend(pid, 10000)::text FROM pg_stat_activity \
@@ -54,8 +54,8 @@ impl Objects {
         for database in &found.databases {
             execute(session, format!("DROP DATABASE IF EXISTS {database} WITH (FORCE)")).await?;
         }
-        // The roles are dropped without `DROP OWNED`. If a role owns objects in one of the user's databases, `DROP
-        // ROLE` fails until the user has removed those objects.
+        // `DROP OWNED` is not run. So if a role owns objects in one of the user's databases, dropping that role fails
+        // until the user has removed those objects.
         for roles in found.roles.chunks(ROLES_PER_STATEMENT) {
             execute(session, format!("DROP ROLE IF EXISTS {}", roles.join(", "))).await?;
         }

@@ -18,7 +18,7 @@ pub(super) struct Kept {
     format: u32,
     /// The value of `--postgres`, without the password. `None` for `--external`.
     pub url: Option<String>,
-    /// Set once the agent has created its objects in the server.
+    /// Set once the agent has created its databases and roles in the server.
     pub cluster_id: Option<String>,
 }
 
@@ -41,8 +41,8 @@ impl Kept {
     }
 }
 
-/// A record of a fleet that may have objects in a user's server. The record is stored next to the context file, so
-/// that it survives when the fleet's folder is deleted.
+/// A record of one run of `reeve dev`, which may have created databases and roles in a user's server. The record is
+/// stored next to the CLI's context file, so that deleting the fleet's folder does not delete the record.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Run {
     format: u32,

@@ -1,4 +1,4 @@
-//! Checks the server that `--postgres` names before the fleet starts, and opens sessions on that server.
+//! Connects to the server given with `--postgres`, and checks before the fleet starts that Reeve can use that server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ const REMEDIES: &str = "SELECT format(remedy, rolname, $1::text) FROM pg_roles, 
 const OPEN_DATABASES: &str = "SELECT datname::text FROM pg_database \
     WHERE datallowconn AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1";
 
-/// The server and the account that the `--postgres` URL names.
+/// The server and the account in the `--postgres` URL.
 pub(super) struct UserServer {
     pub url: ServerUrl,
     pub password: Zeroizing<String>,
@@ -168,7 +168,7 @@ fn code(error: &sqlx::Error) -> Option<String> {
     Some(error.as_database_error()?.code()?.into_owned())
 }
 
-/// The first of a host's addresses that accepts a connection.
+/// Tries a host's addresses in order, and returns the first address that accepts a connection.
 async fn listening(url: &ServerUrl, addresses: &[SocketAddr]) -> Result<SocketAddr, Failure> {
     let mut why = "its host name resolves to no address".to_owned();
     for address in addresses {

@@ -120,9 +120,9 @@ impl Member {
         let setting = |name: &String| {
             let wanted = config.settings.iter().find(|s| s.name == *name);
             let reported = status.settings.iter().find(|s| s.name == *name);
-            // The member's report is current if its revision is at least the revision that last changed the setting.
-            // If the setting is absent from the configuration, we do not know when it last changed. The latest change
-            // may have unset the setting, so compare with the latest revision.
+            // The member's report is current if it is no older than the last change to this setting. For a setting
+            // that is not in the configuration, the revision of that change is unknown. Assume the configuration's
+            // latest revision, because that revision may have unset the setting.
             let is_current = wanted.map_or(config.revision, |s| s.revision) <= status.revision;
             let state = match reported.filter(|_| is_current).map(|s| s.state()) {
                 _ if !supported => State::Unsupported,

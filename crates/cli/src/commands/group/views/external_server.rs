@@ -1,4 +1,5 @@
-//! Output for an external group: its server, its agents, and the features that it supports.
+//! Output for an external group, whose PostgreSQL server is run by a provider. Shows the server, the group's agents,
+//! and the supported features.
 
 use reeve_client::v1::{self, feature_support::Level};
 use serde::Serialize;
@@ -15,7 +16,7 @@ pub struct ExternalServer {
     pub provider: String,
     pub account: String,
     pub capabilities: Vec<String>,
-    /// Why the acting agent cannot use the server.
+    /// Why the group's active agent cannot use the server. Empty if there is no problem.
     pub problem: String,
     pub features: Vec<Feature>,
 }

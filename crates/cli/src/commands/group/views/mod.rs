@@ -21,7 +21,7 @@ pub struct Group {
     pub fenced: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cordoned: bool,
-    /// How long the group's site keeps working without the registry.
+    /// How long the group and the services at its site keep working without contact with the registry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offline_limit_ms: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -49,7 +49,7 @@ pub struct Member {
     /// Whether the registry has recorded that the member's agent sends no heartbeats.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
-    /// Why this agent of an external group cannot use the server.
+    /// In an external group: why this member's agent cannot use the provider's server.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub problem: String,
 }

@@ -29,8 +29,8 @@ pub struct Replication {
     /// How many synchronous standbys must flush a commit.
     pub acks: u32,
     pub can_fail_over: bool,
-    /// The configured length of the primary's lease. The time that an election actually waits is `lease_in_force_ms`,
-    /// which can still be the previous length just after a change.
+    /// The configured length of the primary's lease. An election waits for `lease_in_force_ms` instead. Just after the
+    /// configuration changes, that field may still hold the previous length.
     pub lease_ms: u64,
     pub lease_in_force_ms: u64,
     /// Why the group has no primary or no automatic failover. Empty if it has both.
@@ -102,8 +102,8 @@ impl From<&v1::ReplicationStatus> for Replication {
     }
 }
 
-/// Returns the default lease length if `ms` is 0. A registry of release 0.1 does not send the length, so the field is
-/// 0.
+/// Returns the default lease length if `ms` is 0. That value comes from a registry of release 0.1, which does not send
+/// the length.
 fn or_default_lease(ms: u64) -> u64 {
     if ms == 0 { LEASE_MS } else { ms }
 }
@@ -215,7 +215,8 @@ impl Replication {
         !self.has_primary || self.members.iter().all(|member| member.role != "primary")
     }
 
-    /// Whether the primary is lost, a member is missing, and no standby has received WAL for the length of a lease.
+    /// Whether the group seems unable to get a new primary by itself. True if it has no working primary, at least one
+    /// member is not running as a standby, and no member has received WAL within the last `LEASE_MS`.
     fn is_stuck(&self) -> bool {
         let is_quiet = |member: &MemberReplication| member.last_wal_ms.is_none_or(|ms| ms >= LEASE_MS);
         self.lacks_primary()
@@ -383,7 +384,7 @@ impl Show for History {
 
     fn page(&self) -> Page {
         let row = |one: &Promotion| {
-            // A handover between an external group's agents has timeline 0, and no LSN or duration to show.
+            // Timeline 0 marks a handover between the agents of an external group. It has no LSN or duration to show.
             let measured = |text: String| match one.timeline {
                 Some(0) => String::new(),
                 _ => text,
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_without_a_primary_says_why_and_what_to_do() {
+    fn a_group_without_a_primary_is_shown_with_the_cause_and_next_steps() {
         let lost = v1::MemberReplication {
             slot_lost: true,
             timeline: 2,

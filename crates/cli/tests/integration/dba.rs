@@ -29,7 +29,7 @@ fn psql(agent: &Agent, arguments: &[&str]) -> Result<Command> {
         .arg("psql")
         .args(arguments)
         .env("SUDO_USER", "ann")
-        // Every connection would fail if the command passed this variable on.
+        // `reeve-agent psql` must not pass this variable to psql. If it did, psql could not connect.
         .env("PGSERVICE", "no-such-service")
         .current_dir("/")
         .stdin(Stdio::null())
@@ -107,8 +107,9 @@ async fn a_superuser_session_is_audited_and_needs_neither_the_agent_nor_the_regi
     .await?;
     app.expect("isolation scan hue", 0, &[])?;
 
-    // When the agent restarted, it ended the sessions of its previous process. The psql session must still be open.
-    // After `\connect`, the audit log must still attribute statements to `ann`.
+    // A restarted agent ends the PostgreSQL sessions that the previous agent process left behind, but it must not
+    // have ended this psql session. Also check that the audit log still attributes statements to `ann` after
+    // `\connect`.
     input.write_all(b"SELECT 'alive';\n\\connect postgres\nSHOW work_mem;\n").await?;
     drop(input);
     ensure!(lines.next_line().await?.as_deref() == Some("alive"));
@@ -167,7 +168,8 @@ async fn a_move_loses_no_write_of_a_superuser_session() -> Result<()> {
     app.expect("tenant move hue --to eu-1 --switch manual", 0, &[])?;
     expect_psql(fleet.agent("eu-1")?, &select, 0, "dropped at the switch").await?;
 
-    // A monitoring tool may keep a session in every database, even in the move's unfinished copy on the target.
+    // A monitoring tool may keep a session in every database, even in the copy that the move is building on the
+    // target server. Such a session must not block the switch.
     let target = fleet.agent("eu-1")?;
     let find = format!("SELECT datname FROM pg_database WHERE datname ~ '^{id}_new_'");
     let mut find = psql(target, &["--reason", "find", "-c", &find, "--", "-At"])?;

@@ -52,8 +52,8 @@ fn errors(page: &str, pattern: &Regex, cli: &mut clap::Command) -> Result<Vec<St
             let Err(error) = cli.try_get_matches_from_mut(words) else {
                 continue;
             };
-            // Inline code may omit arguments, so it fails only for an unknown command or flag. A command in a code
-            // block must be complete.
+            // A command in inline code may omit required arguments, so report only an unknown command or flag there.
+            // A command in a code block must be complete.
             let is_unknown =
                 matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand);
             if is_unknown || (is_in_block && error.use_stderr()) {

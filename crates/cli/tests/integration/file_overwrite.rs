@@ -1,4 +1,5 @@
-//! A command overwrites an existing file only if the same command wrote that file, in this release or the previous one.
+//! Checks that a command overwrites only files that the same command wrote. Files that the command wrote in the
+//! previous release count too.
 
 use std::fs;
 use std::process::Command;
@@ -70,8 +71,8 @@ async fn commands_replace_their_own_files_and_no_others() -> Result<()> {
         }
     }
 
-    // The refused enrollments above did not use up the token, so `cluster enroll` must succeed now. It must also
-    // accept an existing `root.crt` that holds the cluster's own root certificate.
+    // The refused enrollments above did not use up the token, so `cluster enroll` must succeed now. The command must
+    // also accept an existing `root.crt` that holds the cluster's own root certificate.
     let dir = tempfile::tempdir()?;
     fs::copy(fleet.admin_files().ca, dir.path().join("root.crt"))?;
     fs::write(dir.path().join("audit.jsonl.part"), FOREIGN)?;

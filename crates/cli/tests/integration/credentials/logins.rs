@@ -55,8 +55,8 @@ async fn a_login_survives_a_failover_and_revocation_ends_its_session_on_a_standb
     let standby = standby.context("no standby")?.postgres();
 
     let mut session = other.session(standby).await?;
-    // Pause WAL replay, so that the revocation on the primary does not reach the standby. The session can then be
-    // ended only by the standby's own agent.
+    // Pause WAL replay, so that the standby does not see the revocation that is made on the primary. The standby's
+    // agent must end the session anyway.
     standby.ask("postgres", "SELECT pg_wal_replay_pause()").await?;
     app.expect(&format!("db-login revoke {}", other.record.id), 0, &[])?;
     is_ended(&mut session).await?;
@@ -328,7 +328,8 @@ async fn queries(app: &Hospitals<'_>) -> Result<()> {
     app.expect("db-login ls", 0, &["no open logins"]).map(drop)
 }
 
-/// Checks the approval of an access request. The operator must already have requested an hour of access to `vinh`.
+/// Approves the operator's request for an hour of read access to `vinh`, and checks that the approval allows nothing
+/// more. The operator must have made the request before this call.
 async fn asks_for_access(app: &Hospitals<'_>, operator: &Api) -> Result<()> {
     ensure!(Login::reader_for(operator, "vinh", 90_000).await.is_err());
     let listed = app.admin.json("approval ls", 0)?;

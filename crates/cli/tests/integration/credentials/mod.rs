@@ -1,4 +1,4 @@
-//! Tests of rotating credentials, passing them to other programs and keeping them secret.
+//! Tests how credentials are rotated, passed to other programs and kept secret.
 
 pub(crate) mod config_export;
 pub(crate) mod connect;

@@ -29,7 +29,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
         port: free_ports(1)?[0],
         folder: tempfile::tempdir()?,
     };
-    // The pool starts before there is a tenant.
+    // Start `reeve pool` before any tenant exists.
     let mut pool = pod.start_pool(&[]).await?;
     app.expect("tenant create cho-ray --region vn --allow-region eu --channel app", 0, &[])?;
     fleet.wait_replicated("vn-1").await?;
@@ -76,7 +76,7 @@ async fn jdbc_keeps_one_url_through_a_rotation_failovers_and_a_move() -> Result<
     fleet.shutdown().await
 }
 
-/// An application and its pool.
+/// A Java application and the `reeve pool` process that it connects through.
 struct Pod<'a> {
     fleet: &'a Fleet,
     token: String,
@@ -105,8 +105,9 @@ impl Pod<'_> {
 
     /// Rotates the password, and checks that no write fails.
     ///
-    /// A rotation waits until every client acknowledges the new password, or until a grace period expires. The command
-    /// would time out before the grace period expires, so its success shows that the pool acknowledged.
+    /// A rotation waits until every client acknowledges the new password, or until a grace period expires. The grace
+    /// period is longer than the timeout of `secret rotate`, so the command succeeds only if the pool acknowledges the
+    /// password.
     async fn rotate(&self, app: &Channel<'_>, next_login: &str) -> Result<()> {
         let errors = self.lines("error ")?;
         app.expect("secret rotate cho-ray", 0, &[])?;

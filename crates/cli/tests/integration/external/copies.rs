@@ -1,4 +1,4 @@
-//! Backups, restores, masked copies, imports, exports and moves on an external server.
+//! Tests backups, restores, masked copies, imports, exports and moves on a PostgreSQL server that a provider runs.
 
 use anyhow::{Context, Result, ensure};
 use sqlx::ConnectOptions;
@@ -7,8 +7,8 @@ use super::life_cycle::{NO_CONNECT, expect_names, is_ended, is_refused, kept_log
 use super::{Channel, External, GROUP, OWN_GROUP, Options, PATIENT};
 use crate::backups::fixture::Failpoints;
 
-/// Creates objects other than tables. PostgreSQL checks privileges more strictly when such an object changes its owner
-/// than when a table does.
+/// SQL that creates a schema, a type, a function and a view. Changing the owner of such objects can require more
+/// privileges than changing the owner of a table.
 const MORE_OBJECTS: &str = "CREATE SCHEMA lab; CREATE TYPE lab.unit AS ENUM ('mg'); \
     CREATE FUNCTION lab.one() RETURNS int LANGUAGE sql RETURN 1; CREATE VIEW lab.names AS SELECT name FROM patient;";
 

@@ -62,7 +62,8 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
         user.run(r#"timeout -s INT 3 psql "$(reeve url acme)" -c 'SELECT pg_sleep(100)' || true"#)?;
     expect(&cancelled, &["canceling statement due to user request"])?;
 
-    // A restore leaves a second database and more roles, and a personal login adds another role.
+    // Create more objects that Ctrl-C must remove. A restore adds a second database and more roles, and a personal
+    // login adds another role.
     user.run("reeve backup create acme && reeve restore acme --backup latest --confirm acme")?;
     expect(&user.run(&SELECT.replace("acme", "acme --read-only --reason test"))?, &["Lan"])?;
     ensure!(before.is_subset(&server.objects().await?), "an object that existed before the run has changed");
@@ -75,7 +76,7 @@ async fn the_quickstart_serves_a_tenant_from_a_server_without_tls_and_ctrl_c_rem
 }
 
 #[tokio::test]
-async fn what_a_killed_run_left_is_listed_and_removed_and_a_running_fleet_is_not_touched() -> Result<()> {
+async fn what_a_killed_run_left_can_be_cleaned_up_without_touching_a_running_fleet() -> Result<()> {
     let options = Options { trust: true, ..Default::default() };
     let server = laptop(options).await?;
     let before = server.objects().await?;

@@ -216,7 +216,7 @@ async fn a_step_resumes_on_a_promoted_replica_while_the_former_primary_is_frozen
     provider.postgres().thaw();
     resumed?;
 
-    // Even while the registry is down, the agent revokes a manual GRANT to a suspended tenant.
+    // If CONNECT is granted to a suspended tenant by hand, the agent must revoke it, even while the registry is down.
     let id = suspended.get_database().context("no database")?;
     fleet.node(1)?.stop().await?;
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
@@ -259,7 +259,7 @@ async fn the_agent_adapts_when_its_server_is_upgraded_from_15_to_18() -> Result<
     })
     .await?;
     app.expect("tenant create hue --region vn --channel app", 0, &[])?;
-    // The backup works only if the agent has switched tools: PostgreSQL 15's pg_dump refuses this server.
+    // PostgreSQL 15's pg_dump refuses a newer server, so the backup works only if the agent uses the newer pg_dump.
     app.expect("backup create hue", 0, &[])?;
     ensure!(agent.pid() == pid);
     drop(app);

@@ -11,10 +11,11 @@ use super::life_cycle::{NO_CONNECT, is_refused, kept_login};
 use super::{Channel, External, Options, REGION, TIMEOUT};
 
 const FOUND: i32 = 10;
-/// An id that looks like a tenant of another cluster.
+/// A tenant id that this cluster does not know, as if the tenant belonged to another Reeve cluster.
 const STRANGER: &str = "t_0123456789ab";
 
-/// Statements that create objects of the provider and its other customers, as (database, statement).
+/// Pairs of a database and SQL to run in it. The SQL creates objects that belong to the provider or its other
+/// customers.
 /// On a server that Reeve runs itself, the isolation check would report all of these objects.
 const FOREIGN: [(&str, &str); 8] = [
     (
@@ -39,7 +40,7 @@ const FOREIGN: [(&str, &str); 8] = [
     ("postgres", "ALTER DATABASE template0 ALLOW_CONNECTIONS false"),
 ];
 
-/// Each violation is a database, a statement, the expected finding, and the SQL that undoes the statement.
+/// Each row lists a database, a statement that breaks isolation, the expected finding, and SQL to undo the statement.
 /// The undo SQL is empty if the agent repairs the violation itself.
 const VIOLATIONS: [[&str; 4]; 13] = [
     ["postgres", "GRANT CONNECT ON DATABASE {b} TO billing", "F1 database {b}: CONNECT to billing", ""],
@@ -193,10 +194,11 @@ async fn checks_and_repairs(superuser: bool) -> Result<()> {
 }
 
 /// Deletes a tenant, then creates a database and two roles with names like the tenant's.
-/// The agent must drop only the role that is granted to this cluster's marker role.
+/// The agent must drop only the role that is marked as this cluster's. A role is marked by granting it to the
+/// cluster's role `ctl_mark_…`.
 async fn only_marked_leftovers_are_removed(external: &External, app: &Channel<'_>, id: &str) -> Result<()> {
-    // Skip the restore drill. The tenant's database inherited the provider's objects from template0, and a restore
-    // refuses a backup that contains them.
+    // `--no-drill` skips the trial restore of the final backup. That restore would be refused, because the tenant's
+    // database inherited the provider's objects from template0.
     app.expect("tenant delete vinh --confirm vinh --no-drill", 0, &[])?;
     let sql = async |statement: String| external.provider.sql("postgres", &statement).await;
     let mark = sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'".to_owned()).await?;
@@ -255,7 +257,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_restored() -> Result<(
         ensure!(is_unchecked && !output.contains("intact"), "{command}: {output}");
     }
     let sessions = format!("SELECT sessions FROM pg_stat_database WHERE datname = '{kon_tum}'");
-    until("three rounds without a login", TIMEOUT, async || {
+    until("three seconds without a new session", TIMEOUT, async || {
         let before = provider.sql("postgres", &sessions).await?;
         tokio::time::sleep(Duration::from_secs(3)).await;
         Ok((provider.sql("postgres", &sessions).await? == before).then_some(()))
@@ -276,7 +278,7 @@ async fn health_and_load_are_measured_and_a_lost_login_is_restored() -> Result<(
     provider.sql("postgres", &disable).await?;
 
     // Disable two login roles and restart the server. This simulates the promotion of a lagging replica that never
-    // received those logins.
+    // replayed the statements that enabled those roles.
     let agent = external.fleet.agent(super::AGENT)?;
     agent.pause();
     let lose = format!("ALTER ROLE {hue}_a NOLOGIN PASSWORD NULL; ALTER ROLE {vinh}_a NOLOGIN");

@@ -190,7 +190,7 @@ async fn an_agent_joins_only_with_sufficient_rights_and_a_second_agent_becomes_a
     site.invite("one", &from_file, 0, &["as its acting agent"])?;
     ensure!(files_with(site.dir.path(), "PRIVATE KEY")?.is_empty());
 
-    // None of these refusals uses up the token.
+    // The next attempts to join fail. They must not use up the invitation's token.
     site.join("one", 1, &["cannot read the account's password"])?;
     fs::write(&password_file, format!("{password} \n"))?;
     site.join("one", 1, &["the password is wrong", "ends with a space"])?;
@@ -304,7 +304,7 @@ async fn a_pooler_a_standby_a_wrong_certificate_and_a_server_without_passwords_a
     site.provider.stop_replica().await?;
     site.expect(site.agent("one")?.arg("check"), 0, &["warning: clients get no reader endpoint"])?;
 
-    // Add a byte-order mark to the CA file. Drivers cannot read such a file, but the agent must accept it.
+    // Add a byte-order mark to the CA file. PostgreSQL drivers cannot read such a file, but the agent must accept it.
     let ca_file = site.path("one/server-ca.crt");
     fs::write(&ca_file, format!("\u{feff}{}", fs::read_to_string(&ca_file)?))?;
     site.expect(site.agent("one")?.arg("check"), 0, &["accepts the account"])?;

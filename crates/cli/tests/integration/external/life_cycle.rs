@@ -122,8 +122,9 @@ async fn migrates(external: &External, app: &Channel<'_>) -> Result<()> {
     let (code, output) = app.admin.code_and_output("schema drift app")?;
     ensure!(code != Some(0) && output.contains("by_hand"), "{output}");
 
-    // `rollout exec` runs psql, which reaches PostgreSQL through the agent's local relay. The relay has no TLS, and
-    // libpq refuses an offer of channel binding without TLS. The relay must therefore not forward the server's offer.
+    // `rollout exec` runs psql, which reaches PostgreSQL through the agent's local relay. PostgreSQL offers SCRAM
+    // channel binding, but psql's connection to the relay has no TLS, so libpq would fail on that offer. This checks
+    // that the relay does not pass the offer on.
     let mut exec = app.admin.command("rollout exec code --timeout 120s --name 1.0");
     let ran = exec.args(["--", "psql", "-Xc", "CREATE TABLE made_by_a_tool (id int)"]).output()?;
     ensure!(ran.status.success(), "{ran:?}");

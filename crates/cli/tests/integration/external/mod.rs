@@ -23,10 +23,10 @@ use reeve_local::{Builder, Fleet};
 use crate::fixtures::admin::Admin;
 pub use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
-/// The external group, which is the only group of its region.
+/// The external group: its PostgreSQL server is run by a provider. It is the only group in `REGION`.
 pub const GROUP: &str = "ext";
 pub const REGION: &str = "vn";
-/// `AGENT` is the group's acting agent at the start of a test. [`SPARE`] is the spare agent that can take over.
+/// The agent that manages the external group at the start of a test. [`SPARE`] is a second agent that can take over.
 pub const AGENT: &str = "ext-1";
 pub const SPARE: &str = "ext-2";
 /// A group in which Reeve runs PostgreSQL itself. It is the only group of its region.
@@ -64,7 +64,7 @@ impl External {
         External::start_with(options, Fleet::builder().direct()).await
     }
 
-    /// Like `start`, with a builder that has settings, environment variables or fault proxies.
+    /// Like `start`, but takes a builder, so that a test can add settings, environment variables or fault proxies.
     pub async fn start_with(options: Options, builder: Builder) -> Result<External> {
         let provider = Provider::start(provider::Options {
             superuser: options.superuser,

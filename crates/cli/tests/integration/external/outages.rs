@@ -36,8 +36,8 @@ impl External {
         self.provider.sql("postgres", "SELECT pg_reload_conf()").await.map(drop)
     }
 
-    /// Checks that a tenant's onboarding survives an outage. The onboarding is paused before its `migrate` step while
-    /// `cause` starts the outage. Then the step continues, and `repair` ends the outage.
+    /// Checks that creating a tenant survives an outage. Pauses the operation before its `migrate` step, and runs
+    /// `cause` to start the outage. Then lets the step continue, and runs `repair` to end the outage.
     async fn onboards_through(
         &self,
         failpoints: &Failpoints,
@@ -146,7 +146,8 @@ async fn the_agent_waits_for_its_server_accepts_a_new_ca_and_refuses_a_different
     .await?;
     expect_names(&app, "hue", "An").await?;
 
-    // The agent recognizes its server by marker roles. Renaming them imitates an empty server at the same address.
+    // The agent recognizes its server by the `ctl_…` roles and database that it created there. Rename these objects
+    // to imitate an empty server at the same address.
     let mark = provider.sql("postgres", "SELECT rolname FROM pg_roles WHERE rolname ~ '^ctl_mark_'").await?;
     let (owner, canary) = (mark.replace("mark", "owner"), mark.replace("mark", "canary"));
     let rename = async |from: &str, to: &str| {

@@ -1,5 +1,5 @@
-//! Some features cannot work on an external group. A command that needs such a feature is refused at once, and reports
-//! never show a check of the feature as passed.
+//! Some features cannot work on an external group, because a provider runs its server. A command that needs such a
+//! feature must be refused at once. A report must never list such a feature as "passed".
 
 use std::net::TcpListener;
 

@@ -52,7 +52,8 @@ const WHILE_PAUSED: [&str; 6] = [
     "ALTER TABLE ward ADD floor int; UPDATE ward SET floor = 1",
     "DROP TABLE log_0",
 ];
-/// Leaves `person` with the same column names in the same order, but with the secret values in the column `city`.
+/// SQL that moves the secret values of the table `person` into the unmasked column `city`. Afterwards the table has
+/// the same column names, in the same order, as before.
 const SWAP: &str = "ALTER TABLE person DROP city; ALTER TABLE person RENAME secret TO city; \
     ALTER TABLE person ADD secret text; INSERT INTO person VALUES (3, 'classified-3')";
 const RULES: &str =
@@ -93,7 +94,8 @@ async fn a_consumer_stays_in_sync_with_the_tenant_during_migrations() -> Result<
         (migrated, writer.join().unwrap())
     });
     migrated.and(written)?;
-    // A tenant's login can forge one of Reeve's logical decoding messages, but the stream ignores the forgery.
+    // An application can emit a logical decoding message with Reeve's prefix, `reeve_cdc`. The stream must ignore
+    // such a forged message.
     let as_application = "SELECT add_day(1); UPDATE bill SET id = 3; \
         SELECT pg_logical_emit_message(true, 'reeve_cdc', 'visit'::regclass::oid::text)";
     sqlx::raw_sql(as_application).execute(&pool).await?;
@@ -123,7 +125,8 @@ async fn a_consumer_stays_in_sync_with_the_tenant_during_migrations() -> Result<
     sqlx::raw_sql("INSERT INTO person VALUES (2, 'Vinh', 'classified-2')").execute(&pool).await?;
     let has_two = async || Ok((masked.replica(&id).rows("public.person").len() == 2).then_some(()));
     until("the masked rows", TIMEOUT, has_two).await?;
-    // Pause both streams, so that the agent decodes the changes below only after the catalog reflects all of them.
+    // Pause both streams during the schema changes below. When the agent later decodes the first change, PostgreSQL's
+    // catalog already shows the result of the last change.
     for stream in [&stream, &masked_stream] {
         app.expect(&format!("cdc pause {stream}"), 0, &[])?;
     }

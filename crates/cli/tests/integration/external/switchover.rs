@@ -1,4 +1,5 @@
-//! An operator hands an external group to its spare agent, and removes the former acting agent.
+//! Tests a switchover in an external group: the spare agent takes over from the agent that manages the server. The
+//! replaced agent is then removed.
 
 use anyhow::{Result, ensure};
 

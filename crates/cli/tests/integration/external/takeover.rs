@@ -1,4 +1,5 @@
-//! A spare agent takes over when the acting agent is killed or frozen in the middle of a step.
+//! Only one agent of an external group, the acting agent, manages the server. Checks that a spare agent takes over
+//! when the acting agent is killed or frozen in the middle of a step.
 
 use anyhow::{Context, Result, ensure};
 use reeve_client::v1::operation::State;
@@ -26,8 +27,8 @@ async fn a_spare_finishes_the_operations_of_a_killed_or_frozen_agent() -> Result
     let (moving, suspended) = (kept_login(&app, "hue").await?, kept_login(&app, "vinh").await?);
     app.expect("tenant suspend vinh", 0, &[])?;
 
-    // Kill the acting agent while `hue` is being moved and `vinh` is suspended. The spare does not have the killed
-    // agent's journal, but must still keep both tenants from logging in.
+    // Kill the acting agent while `hue` is being moved and `vinh` is suspended. The spare agent must keep both
+    // tenants from logging in, although it cannot read the killed agent's local journal.
     failpoints.set("load_database forward before")?;
     app.expect(&format!("tenant move hue --to {OWN_GROUP} --offline --no-wait"), 0, &[])?;
     failpoints.reached().await?;

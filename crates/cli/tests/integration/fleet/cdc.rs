@@ -67,7 +67,8 @@ async fn a_stream_sends_rows_only_while_its_sink_is_allowed() -> Result<()> {
     app.expect(&format!("{create} --tables visit"), 2, &["not an allowed host"])?;
     has_slots(&app, "0").await?;
     app.expect("allowed-host add loopback", 0, &[])?;
-    // The stream's slot was dropped while the sink was not allowed, so the stream restarts with a new snapshot.
+    // The replication slot was dropped while the sink's address was not an allowed host. The stream must therefore
+    // start over with a new snapshot.
     sink.receives("1st-visit", 3).await?;
     app.eventually("cdc status hue", is_streaming).await?;
     let shown = app.expect("cdc ls -o wide", 0, &["hue", "streaming"])?

@@ -45,7 +45,7 @@ async fn an_edited_stream_keeps_its_position_and_pseudonyms() -> Result<()> {
     ensure!(pseudonym.is_string() && pseudonym != "An", "{visits:?}");
     ensure!(sink.received().last_request.0["authorization"] == format!("Bearer {TOKEN}"));
 
-    // A refused edit changes nothing. Even `--rotate-secret`, which would succeed on its own, has no effect.
+    // A refused edit changes nothing. If the same command also has `--rotate-secret`, the secret is not rotated.
     app.expect("cdc set hue --add-tables invoice", 2, &["masked stream"])?;
     app.expect("cdc set hue --remove-tables visit", 2, &["no table would be left"])?;
     let set = format!("cdc set hue --add-tables invoice --mask {}", rules("")?);

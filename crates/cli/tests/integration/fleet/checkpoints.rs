@@ -1,5 +1,5 @@
 //! Tests the signed checkpoints that let an auditor verify a fleet's audit logs. The tests cover an outage of the
-//! store, a restore of the registry, a change of leader and the expiry of old records.
+//! backup store, a restore of the registry, a change of leader and the expiry of old records.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ async fn checkpoints_reveal_what_was_removed_or_forked() -> Result<()> {
     })
     .await?;
 
-    // Make the store unavailable, then restart the registry once the store is back.
+    // Make the store look unmounted by moving its marker file away. Then put the file back and restart the registry.
     let (marker, away) = (store.join("audit/marker"), store.join("marker"));
     fs::rename(&marker, &away)?;
     app.expect("audit checkpoint", 1, &["was not written", "mount the same folder"])?;
@@ -132,9 +132,9 @@ async fn a_locked_bucket_gets_checkpoints_from_each_leader_and_only_unheld_recor
     let verify = format!("audit verify {bucket} --checkpoint {own}");
     app.expect(&verify, 0, &["is intact"])?;
 
-    // Each checkpoint adds an audit record, which must not itself trigger another checkpoint. Two checkpoint records
-    // in a row are fine, because a change made during the first checkpoint needs a second one. A third checkpoint in
-    // a row would cover only the record of the second.
+    // Writing a checkpoint adds an audit record. That record must not trigger another checkpoint, or an idle fleet
+    // would write checkpoints forever. The log may still have two checkpoint records in a row: a change that is made
+    // during one checkpoint needs a second checkpoint. Three in a row would indicate the endless loop.
     tokio::time::sleep(std::time::Duration::from_secs(4)).await;
     let tail = app.admin.json("audit tail --limit 1000", 0)?;
     let records = tail["records"].as_array().context("no records")?;

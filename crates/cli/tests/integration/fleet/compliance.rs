@@ -51,7 +51,7 @@ async fn the_report_shows_which_checks_pass_and_who_had_access() -> Result<()> {
         }
         ensure!(accesses.contains("tenant.clone") && accesses.contains("tenant.export"), "{accesses}");
 
-        // The report reads the store, so it notices when the store is unavailable or files are missing.
+        // The audit checks read the backup store. They must notice when the store is unavailable or files are missing.
         let passed = ["audit checkpoints passed", "database audit passed"];
         until("the audit checks to pass", TIMEOUT, async || {
             app.expect("audit checkpoint", 0, &[])?;

@@ -1,5 +1,6 @@
-//! A tenant that requires encryption at rest is stored only on members with encrypted disks. In this test, an operator
-//! attests that a member's disk is encrypted. A new standby may clone the primary only after that attestation.
+//! A tenant that requires encryption at rest may be stored only on servers with encrypted disks. Where the agent
+//! cannot detect encryption, an operator declares it with `reeve encryption attest`. Checks that a new tenant and a
+//! new standby both have to wait for that command.
 
 use anyhow::{Result, ensure};
 use reeve_local::{Fleet, until};

@@ -45,8 +45,7 @@ async fn set_and_restart(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     ensure!(show(fleet, "work_mem").await? == "8MB" && show(fleet, "shared_buffers").await? == "64MB");
     expect(admin, &set("work_mem=lots"), 8, "invalid value for parameter \"work_mem\": \"lots\"")?;
     ensure!(show(fleet, "work_mem").await? == "8MB");
-    // A dry run restarts nothing, so its output still advises a restart. The output of a real restart omits that
-    // advice.
+    // A dry run restarts nothing, so its output must still advise a restart.
     expect(admin, "group restart vn-1 --dry-run", 0, "To apply what is pending")?;
     // PostgreSQL rejected `work_mem=lots` above, but that must not make this command fail.
     expect(admin, "group restart vn-1 --reason memory", 0, "restarted vn-1")?;
@@ -98,8 +97,8 @@ async fn locales(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Checks how the commands treat agents that are too old. The fake agents send the same reports as agents of the
-/// previous release.
+/// Checks how the commands treat agents that are too old to support group settings, restarts and locales. The fake
+/// agents imitate agents of the previous release.
 async fn old_agents(fleet: &Fleet, admin: &Admin<'_>) -> Result<()> {
     let _agents = fake_agent::region(fleet, "eu", 1).await?;
     for (command, code) in [

@@ -8,8 +8,8 @@ use reeve_local::{Fleet, until};
 use super::cdc::Sink;
 use crate::backups::fixture::{GROUP, Hospitals, TIMEOUT};
 
-/// Lists each session setting with the most disruptive value in its range. It leaves out settings that only tune
-/// the planner's costs or VACUUM, because a group can have at most 100 settings.
+/// A query that lists each session setting, together with the most disruptive value that the setting allows. A group
+/// can have at most 100 settings, so the query skips harmless ones, such as planner costs and VACUUM tuning.
 const HOSTILE: &str = "SELECT lower(name), CASE \
         WHEN name = 'client_min_messages' THEN 'debug5' \
         WHEN vartype = 'bool' THEN (NOT setting::bool)::text \

@@ -25,8 +25,8 @@ async fn a_single_member_group_is_repaired_by_a_reindex_and_by_a_restore() -> Re
     app.eventually("tenant status hue", |status| condition(status)["grade"] == "good").await?;
     let (digest, backup) = (app.digest("hue").await?, app.back_up("hue").await?);
 
-    // First, a query detects the damage. Rebuild the index beforehand: a new index is not in PostgreSQL's buffers,
-    // so the query reads the damaged page from disk.
+    // In the first case, an ordinary query runs into the damage. The query must read the damaged page from disk, so
+    // rebuild the index before damaging it. A newly built index is not in PostgreSQL's shared buffers.
     app.sql("hue", "REINDEX INDEX patient_pkey").await?;
     damage(&app, agent, "patient_pkey", 1).await?;
     let query = "SET enable_seqscan = off; SELECT name FROM patient WHERE id = 7";
@@ -38,8 +38,8 @@ async fn a_single_member_group_is_repaired_by_a_reindex_and_by_a_restore() -> Re
     app.back_up("hue").await?;
     app.expect(&format!("backup rm hue {} --confirm hue", backup.id), 4, &["last healthy copy"])?;
 
-    // A crash resets PostgreSQL's count of checksum failures, and the test also deletes the agent's check results.
-    // The registry must still report the damage.
+    // Erase the host's records of the damage: crash PostgreSQL, which resets its count of checksum failures, and
+    // delete the agent's `integrity.json`. The registry must still report the damage.
     fleet.lose_host(GROUP)?;
     fs::remove_file(agent.dir().join("agent/integrity.json"))?;
     fleet.restore_host(GROUP)?;
@@ -148,8 +148,8 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     follow(&app, REINIT, &[("MEMBER", second)], 2, &["healthy copy"])?;
     let remove = format!("group remove-member {GROUP} {second} --confirm {second}");
     app.expect(&remove, 2, &["only healthy copy"])?;
-    // Force the standby to clone the damaged primary, as could happen if the damage were still undetected. The clone
-    // fails with a checksum error, and the standby keeps its own data.
+    // Force the standby to clone the damaged primary. This could also happen without force if the damage were still
+    // undetected. Cloning must fail with a checksum error, and the standby must keep its own data.
     let forced = format!("group reinit {GROUP} {second} --confirm {second} --accept-data-loss --no-wait");
     app.expect(&forced, 0, &[])?;
     until("the clone to fail", TIMEOUT, async || {
@@ -175,7 +175,7 @@ async fn the_healthy_member_is_protected_and_replaces_the_damaged_one() -> Resul
     let (primary, standby) = (fleet.wait_replicated(GROUP).await?, primary);
     a_stranded_standby_keeps_its_data(&app, primary, standby).await?;
 
-    // A standby that was promoted by hand keeps its data too.
+    // While the primary is damaged, a standby must keep its data even after a manual `pg_promote()`.
     damage(&app, primary, "patient_pkey", 1).await?;
     wait_for(&app, primary.name(), "index public.patient_pkey").await?;
     until("the standby to learn of the damage", TIMEOUT, async || {
@@ -272,7 +272,7 @@ async fn wait_for_alert(app: &Hospitals<'_>, tenant_id: &str) -> Result<()> {
         .await
 }
 
-/// Waits until the registry has recorded this damage of `hue` on a member.
+/// Waits until the registry reports that `hue` is damaged on `member`, with a description that contains `detail`.
 async fn wait_for(app: &Hospitals<'_>, member: &str, detail: &str) -> Result<()> {
     let is_it = |one: &Value| {
         one["member"] == member && one["damage_time"] != "" && one["detail"].to_string().contains(detail)

@@ -1,4 +1,5 @@
-//! An isolation violation on a real instance is reported, shown, repaired and cleared.
+//! Breaks tenant isolation on a real PostgreSQL server. Checks that each violation is reported as a finding, and that
+//! the finding is closed after a repair.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -57,8 +58,8 @@ async fn started(repair: &str) -> Result<Fleet> {
     fleet().agent_settings(settings).start().await
 }
 
-/// Violates each rule of the isolation check. Returns the finding that is expected for each rule, and an open session
-/// of tenant `b` in the database of tenant `a`.
+/// Violates each rule of the isolation check. Returns the expected finding for each rule. Also returns an open
+/// connection in which tenant `b` is logged in to the database of tenant `a`.
 async fn break_every_wall(
     postgres: &Postgres,
     [a, b]: [&str; 2],
@@ -106,8 +107,9 @@ async fn every_kind_of_violation_is_reported_within_a_minute() -> Result<()> {
     let fleet = fleet().start().await?;
     let admin = Admin::of(&fleet)?;
     let (a, b) = (onboard(&fleet, "cho-ray").await?.tenant_id, onboard(&fleet, "bach-mai").await?.tenant_id);
-    // Restart the agent, which then runs a round of checks and a probe. Wait until both are over, because a probe that
-    // is still running would report the violations at once.
+    // Restart the agent. At startup it checks the catalogs, and probes isolation by logging in as tenants. Wait until
+    // both have finished. A probe that was still running would report the violations at once, and the test would not
+    // measure the longest wait.
     let agent = fleet.agent("vn-1")?;
     let began = Instant::now();
     agent.kill9()?;
@@ -245,8 +247,8 @@ async fn only_a_deleted_tenants_leftovers_are_dropped(fleet: &Fleet, tenant: &st
     ensure!(postgres.ask("postgres", &count).await? == "0", "a role is left");
     let count = format!("SELECT count(*) FROM pg_database WHERE datname = '{tenant}'");
     ensure!(postgres.ask("postgres", &count).await? == "0", "the database is left");
-    // The registry has no record that the unknown tenant was deleted. That tenant's database and roles are therefore
-    // kept, and an operator must decide whether to drop them.
+    // The agent drops leftovers only if the registry knows that their tenant was deleted. The unknown tenant's
+    // database and roles must therefore be kept, for an operator to deal with.
     let its = of(&seen, stranger);
     ensure!(its.len() >= 3 && closed(&its) == 0, "{its:?}");
     let kept = postgres.ask(stranger, "SELECT count(*) FROM patient").await;

@@ -36,8 +36,8 @@ async fn the_loss_of_the_primary_under_load_causes_no_gap() -> Result<()> {
     it.wait_for_detail(&format!("a failover to {} would cause a gap", old.name())).await?;
     fleet.restore_host(old.name())?;
 
-    // Freeze the new primary. Its slot is a copy that was synced from the original primary. While the host is frozen,
-    // the slot sync workers on the standbys hang.
+    // Fail over a second time, by freezing the new primary's host. This covers two more cases: the primary's slot is
+    // itself a synced copy, and the standbys' slot sync workers hang on the frozen host.
     let old = it.wait_until_standbys_are_ready().await?;
     let freeze = async {
         fleet.freeze_host(old.name())?;

@@ -53,7 +53,7 @@ async fn nothing_is_sent_before_a_standby_has_it(it: &Streamed<'_>) -> Result<()
         it.app.expect_sql("hue", &decoded, "t").await.map(Some)
     })
     .await?;
-    // An agent that did not wait for replication would send the row within this time.
+    // The agent must hold the row back until a standby has it. Allow enough time for a faulty agent to send the row.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let rows = it.consumer.replica(&it.tenant).rows("public.visit");
     ensure!(rows.iter().all(|row| row["note"] != "unreplicated"), "the row was sent before a standby had it");
@@ -180,7 +180,8 @@ async fn the_recovery_of_a_lost_group_causes_a_gap() -> Result<()> {
     let fleet = small_fleet().regions(["vn", "eu"]).start().await?;
     let it = Streamed::new(&fleet, &["vn", "eu"]).await?;
     it.converge().await?;
-    // Add the stores only now, so that the base backup contains the stream's publications.
+    // Adding a backup store triggers a base backup. Do this after the stream is created, so that the backup contains
+    // the stream's publications.
     fleet.add_backup_stores(7).await?;
     until("a restore window", TIMEOUT, async || {
         let request = ListBackupsRequest { tenant: "hue".to_owned(), ..Default::default() };
@@ -189,8 +190,8 @@ async fn the_recovery_of_a_lost_group_causes_a_gap() -> Result<()> {
         Ok(window.filter(|window| window.closed_reason.is_empty() && !window.ranges.is_empty()))
     })
     .await?;
-    // Write more rows, which the consumer receives. Their WAL is probably not archived yet, so the recovery will lose
-    // them.
+    // Write more rows, and let the consumer receive them. The WAL for these rows is probably not archived yet, so the
+    // recovered database will lack rows that the consumer has.
     it.under_load(async { Ok(()) }).await?;
 
     fleet.lose_host(GROUP)?;

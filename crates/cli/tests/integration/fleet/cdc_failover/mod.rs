@@ -22,7 +22,7 @@ use crate::migrations::fixture::{Channel, TIMEOUT, pool};
 
 const SCHEMA: &str = "CREATE TABLE visit (id serial PRIMARY KEY, edits int NOT NULL DEFAULT 0, note text);";
 /// The transaction that each background writer repeats. A tenth of the notes are large enough for TOAST. The UPDATE
-/// leaves `note` unchanged, so it also covers rows with an unchanged TOAST value.
+/// does not touch `note`, so the stream must also handle updates with an unchanged TOAST value.
 const WRITE: &str = "INSERT INTO visit (note) SELECT string_agg(md5(random()::text), '') \
         FROM generate_series(1, CASE WHEN random() < 0.1 THEN 200 ELSE 1 END); \
     UPDATE visit SET edits = edits + 1 WHERE id = currval('visit_id_seq') - 5; \
@@ -59,7 +59,8 @@ async fn a_switchover_under_load_loses_nothing_and_causes_no_gap() -> Result<()>
     let strays = "SELECT pg_create_logical_replication_slot('debezium', 'pgoutput')";
     it.app.sql("hue", strays).await?;
     it.app.sql("hue", "CREATE PUBLICATION reeve_cdc_other").await?;
-    // The scan reports these two foreign objects. It must not report the stream's own slot or publications.
+    // The scan must report the slot and the publication that were just created by hand. It must not report the
+    // stream's own slot or publications.
     let found = ["F13: replication slot debezium", ", and 1 more"];
     it.app.expect("isolation scan hue", 10, &found)?;
     drop(it);
@@ -168,7 +169,7 @@ impl<'a> Streamed<'a> {
         Ok(self.app.sql("hue", is_old).await? == "t")
     }
 
-    /// Returns the reason for each gap event that the consumer has received so far.
+    /// Returns the reason of each `gap` event received so far. A `gap` event warns the consumer of missed changes.
     fn gaps(&self) -> Vec<String> {
         let replica = self.consumer.replica(&self.tenant);
         let gaps = replica.announced("gap");

@@ -15,8 +15,9 @@ async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_releas
     let mut fleet = small_fleet().regions(["vn"]).members(2).start().await?;
     let it = Streamed::without_stream(&fleet, &["vn"]).await?;
     fleet.wait_replicated(GROUP).await?;
-    // Imitate a group that release 0.2 created. The only difference is that its members have no `reeve_logical_wal`
-    // file. Then change an unrelated setting, so that the agent rewrites postgresql.conf with the lower wal_level.
+    // Imitate a group that release 0.2 created, by deleting the file `reeve_logical_wal` on each member. Without that
+    // file, the agent uses wal_level = replica. Then change an unrelated setting, so that the agent rewrites
+    // postgresql.conf.
     for member in fleet.members(GROUP) {
         std::fs::remove_file(member.postgres().data_dir().join("reeve_logical_wal"))?;
     }
@@ -52,8 +53,9 @@ async fn the_first_stream_or_an_operator_raises_wal_level_in_a_group_from_releas
     it.restart("logical").await?;
     drop(it);
     let later = fleet.add_member(GROUP, "vn").await?;
-    // Read wal_level as soon as the new standby accepts connections. A new member soon restarts, because it also
-    // carries out the group's last restart request. After that restart, a wrong initial value would no longer show.
+    // Check the wal_level that the new standby first starts with. Read it as soon as the standby accepts connections,
+    // because the earlier `group restart` also applies to a new member. That restart would hide a wrong initial
+    // value.
     let first = until("the new standby to answer", TIMEOUT, async || {
         later.postgres().ask("postgres", "SHOW wal_level").await.map(Some)
     });
@@ -88,7 +90,7 @@ async fn a_standby_with_a_low_wal_level_is_reported_and_refused_as_a_switchover_
     fleet.shutdown().await
 }
 
-/// Waits until every member of the group shows that its next restart lowers `wal_level`.
+/// Waits until every member of the group is configured to lower `wal_level` at its next restart.
 async fn wait_until_lowered(it: &Streamed<'_>) -> Result<()> {
     let count = it.app.fleet.members(GROUP).len();
     until("a pending wal_level", TIMEOUT, async || {

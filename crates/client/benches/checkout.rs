@@ -8,8 +8,8 @@
 //! released session in the background, in one round trip. A third variant, `sqlx, reset`, adds the same reset to a
 //! plain pool, to show what the reset alone costs. The three variants otherwise have the same settings.
 //!
-//! The machine's speed varies during a run, so the variants are interleaved. Compare their ratios, not their absolute
-//! times.
+//! The machine's speed varies during a run, so the variants are interleaved. Compare the variants with each other, and
+//! do not rely on the absolute times.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark should panic on any error")]
 

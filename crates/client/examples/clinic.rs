@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! GET  /healthz    liveness
-//! GET  /metrics    the client's metrics, and the number of requests that named two hospitals
+//! GET  /metrics    the client's metrics, including requests whose host and token name different hospitals
 //! GET  /visits     the hospital's latest visits
 //! POST /visits     {"mrn": "CR-0001", "family_name": "Lê", "given_name": "Lan", "reason": "fever"}
 //! ```
@@ -46,7 +46,7 @@ async fn main() -> Result<(), Anything> {
         .layer(TenantLayer::new(fleet.clone(), select()?));
     let mut registry = Registry::default();
     fleet.register_metrics(&mut registry);
-    // Routes that need no tenant are added after the layer.
+    // `TenantLayer` applies only to the routes above. The routes below need no tenant.
     let app = hospitals
         .route("/healthz", get(async || "ok"))
         .route("/metrics", get(metrics).with_state(Arc::new(registry)));

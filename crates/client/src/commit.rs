@@ -19,9 +19,10 @@ use tracing::{
 /// First, it returns an error if the transaction has already failed. COMMIT alone would roll such a transaction back
 /// without reporting an error.
 ///
-/// Second, it runs the deferred triggers early, so that they cannot raise warnings during COMMIT. Any warning during
-/// COMMIT then comes from PostgreSQL itself. So [`commit`] can treat every warning as a cancelled wait for the
-/// standbys. It does not have to match the warning's text, which the server may have translated.
+/// Second, it runs the deferred triggers early, so that they cannot raise warnings during COMMIT. PostgreSQL warns
+/// during COMMIT if its wait for the synchronous standbys is cancelled. [`commit`] cannot recognize that warning by
+/// its text, which the server may have translated. With the triggers out of the way, [`commit`] can assume that any
+/// warning means a cancelled wait.
 const PREPARE: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL client_min_messages = warning";
 
 /// Why [`commit`] did not succeed.
@@ -79,8 +80,8 @@ pub async fn commit(
     Err(CommitError::OutcomeUnknown { reason, source })
 }
 
-/// Whether the error proves that the transaction was rolled back. PostgreSQL raises ERROR only before it writes the
-/// commit record, but it may raise FATAL or PANIC afterwards.
+/// Whether the error proves that the transaction was rolled back. Only the severity ERROR does: PostgreSQL can raise
+/// FATAL or PANIC even after it has written the commit record.
 fn is_rollback(error: &sqlx::Error) -> bool {
     let error = error.as_database_error();
     let error = error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>());

@@ -1,4 +1,5 @@
-//! Uses a join token to obtain a first certificate, and verifies the certificate against the root that the token pins.
+//! Uses a join token to obtain a first certificate. The token pins the cluster's root certificate, and the new
+//! certificate is verified against that root.
 //!
 //! If the response is lost, repeat the same request; the registry returns the same certificate.
 
@@ -59,8 +60,9 @@ pub async fn join_agent(
     join_as(nodes, token, own, postgres, postgres_hosts, false).await
 }
 
-/// Joins an agent of an external group, where a provider runs PostgreSQL. The server certificate is issued for
-/// `hosts`. These must be the agent's own host names, not the host names of the provider's server.
+/// Like [`join_agent`], for an external group (a group whose PostgreSQL servers are run by a hosting provider). The
+/// server certificate is issued for `hosts`. Pass the agent's own host names, not the host names of the provider's
+/// server.
 pub async fn join_external_agent(
     nodes: &[String],
     token: &JoinToken,
@@ -177,7 +179,7 @@ fn patiently<T>(order: T) -> Request<T> {
     request
 }
 
-/// Verifies that the certificate chains to the pinned root, matches our key, and belongs to the cluster in the response.
+/// Verifies that the certificate chains to the pinned root, matches our key, and was issued for `cluster`.
 fn accept(pin: SpkiPin, own: &KeyRequest, chain_pem: String, cluster: String) -> Result<Joined, Error> {
     let chain = read(&chain_pem)?;
     pinned_root(&chain, &pin).map_err(|e| Error::Answer(e.to_string()))?;

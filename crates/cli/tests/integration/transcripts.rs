@@ -160,7 +160,8 @@ impl Shell {
             .args(["-c", &command])
             .current_dir(self.dir.path())
             .env_clear()
-            // Keep this variable, or a coverage build would write its counters to the temporary folder and lose them.
+            // Without this variable, a coverage build would write its counters to the temporary folder, which is
+            // deleted.
             .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
             .env("PATH", format!("{}:/usr/bin:/bin", beside.display()))
             .env("HOME", &self.home)
@@ -205,7 +206,7 @@ fn difference(before: &str, now: &str) -> String {
 }
 
 #[test]
-fn the_transcripts_cover_errors_and_every_top_level_command_and_output_format() -> Result<()> {
+fn the_transcripts_cover_all_commands_and_formats_and_include_errors() -> Result<()> {
     let mut all = String::new();
     for file in transcripts()? {
         let text = fs::read_to_string(&file)?;

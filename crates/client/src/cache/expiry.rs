@@ -1,4 +1,7 @@
 //! Decides how long a cached resolution stays valid. The caller passes in the time.
+//!
+//! A claim is a name that identifies a tenant, such as a slug or a domain. The watch is the stream on which the
+//! registry sends changes to the client.
 
 use std::{
     sync::Arc,
@@ -11,8 +14,8 @@ use crate::Resolution;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// How long an active tenant may be served from the cache while no registry node answers.
 pub const GRACE: Duration = Duration::from_secs(15 * 60);
-/// How long a "not found" result is cached if the registry's watch stream might miss the tenant's creation. The time
-/// is short because the tenant may be created soon.
+/// How long a "not found" result is cached if the watch is not guaranteed to report the tenant's creation. The time is
+/// short because the tenant may be created soon.
 pub const UNKNOWN_LEASE: Duration = Duration::from_secs(2);
 
 /// Nanoseconds since the cache was created; negative for earlier times.
@@ -99,8 +102,8 @@ impl Stamp {
         self.packed & 1 == 1
     }
 
-    /// Classifies an entry by its age. `known` is `None` for a "not found" entry. `confirmed` is the time up to which
-    /// the watch has confirmed guarded entries.
+    /// Classifies an entry by its age. `known` is `None` for a "not found" entry. `confirmed` is the last time at
+    /// which the watch confirmed that it was up to date.
     #[inline]
     pub(super) fn classify(
         self,

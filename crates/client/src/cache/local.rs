@@ -1,7 +1,8 @@
 //! A per-core cache of the most requested tenants.
 //!
 //! Each lookup clones the tenant's `Arc`, so cores that serve the same tenant would contend for its reference count.
-//! Each core therefore keeps its own copies of frequently requested tenants.
+//! Each core therefore keeps its own copies of frequently requested tenants. The originals are in the shards of the
+//! shared cache. Both caches are keyed by claim: a name that identifies a tenant, such as a slug or a domain.
 //!
 //! ```text
 //! writer, holding the shard's lock:  increment the counter of the claim's stripe ─► change the entry
@@ -23,9 +24,9 @@ const SLOTS: usize = 2_048;
 /// Claims are divided by hash into this many stripes, each with a change counter. A change to one claim invalidates
 /// the copies of all claims in the same stripe.
 const STRIPES: usize = 1_024;
-/// Several claims can hash to the same slot, and one of them owns it. A lookup of the owner adds this much credit to
-/// the slot, and a lookup of a competing claim subtracts one. The owner loses the slot when the credit runs out. So
-/// the owner keeps the slot as long as it gets more than one lookup for every four lookups of its competitors.
+/// Several claims can hash to the same slot, but only one claim owns the slot. A lookup of the owner adds this much
+/// credit to the slot, and a lookup of a competing claim subtracts one. The owner loses the slot when the credit runs
+/// out.
 const CREDIT_A_CALL: u8 = 4;
 const CREDIT_MAX: u8 = 64;
 /// A claim is not copied until its third lookup. This avoids most copies when traffic is spread evenly over many

@@ -1,5 +1,8 @@
 //! The in-memory cache of resolutions, keyed by claim: a slug, domain or other name that identifies a tenant.
 //!
+//! Entries come from responses to single requests, and from the watch. The watch is a stream from the registry that
+//! first lists all tenants and then delivers each change.
+//!
 //! ```text
 //! watch ─► listed, changed, confirm ──┐
 //! responses ─► learn, learn_nobody ───┴─► sharded maps by claim ─► per-core copies ─► look_up
@@ -86,8 +89,7 @@ pub enum InsertOutcome {
 struct WriterState {
     tenants: TenantIndex,
     homes: GroupInterner,
-    /// The revision that the watch has reached. A watch begins with a listing of all tenants, and this field is zero
-    /// until that listing is complete.
+    /// The revision that the watch has reached. Zero until the watch has finished listing all tenants.
     watched: u64,
     /// Tenants seen in a listing that is under way.
     listing: Option<HashSet<TenantId>>,
@@ -229,9 +231,9 @@ impl Cache {
         }
         // The listing's revision is not known until the listing ends, so use the revision of the tenant's last change.
         let mut revision = resolution.changed.0;
-        // A change of CA roots does not advance `changed`. So the cache may hold this tenant with the old roots, but
-        // at a revision later than `changed`. `put` would then reject the listed resolution, with its new roots, as
-        // outdated. To prevent that, use the cached entry's revision.
+        // Rotating the CA's root certificates does not advance `resolution.changed`. A cached entry with the old
+        // roots can therefore have a higher revision than the listed resolution with the new roots, and `put` would
+        // keep the old entry. In that case, give the listed resolution the cached entry's revision.
         let held = writing.tenants.get(&resolution.tenant);
         if held.is_some_and(|held| {
             held.changed == resolution.changed && held.server_ca_pem() != resolution.server_ca_pem()
@@ -273,8 +275,8 @@ impl Cache {
         writing.watched = writing.watched.max(revision);
     }
 
-    /// Records that the watch has delivered every change made up to `as_of`. This renews the leases of the guarded
-    /// entries (see `WriterState::guards`).
+    /// Records that the watch has delivered every change up to the time `as_of`. This renews the leases of the entries
+    /// that the watch keeps up to date (see `WriterState::guards`).
     pub fn confirm(&self, revision: u64, as_of: Instant) {
         self.hear(&mut self.writing.lock(), revision, as_of);
     }
@@ -303,7 +305,7 @@ impl Cache {
         claims + self.nobodies.read().len()
     }
 
-    /// The time up to which the watch has confirmed the guarded entries.
+    /// The last time at which the watch confirmed that it was up to date.
     pub fn confirmed_at(&self) -> Option<Instant> {
         let nanos = u64::try_from(self.vouched()?.0).unwrap_or_default();
         self.clock.began.checked_add(std::time::Duration::from_nanos(nanos))

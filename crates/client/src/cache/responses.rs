@@ -51,8 +51,8 @@ pub(crate) fn refused(
     if !is_definitive {
         return Err(error);
     }
-    // Remove the refused tenant from the cache, so that it cannot be served later while no node answers. `forget`
-    // keeps an entry that is newer than the refusal.
+    // Remove the refused tenant from the cache. Otherwise the client could fall back to the cached entry during a
+    // registry outage. `forget` returns false, and keeps the entry, if the entry is newer than the refusal.
     if !cache.forget(selector, revision.unwrap_or(u64::MAX)) {
         return match cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) | Lookup::Closed(known) | Lookup::Ask { fallback: Some(known) } => Ok(known),

@@ -15,9 +15,10 @@ use super::Entry;
 /// locks stay in the CPU cache.
 pub(super) const SHARDS: usize = 32;
 
-/// The shard for a hash. The shards deliberately differ in size: the last is twice as large as the first. Hash tables
-/// of equal size would all double their capacity at the same time. They would then all be half empty, which wastes
-/// memory.
+/// Returns the index of the shard for a hash.
+///
+/// The shards deliberately differ in size: the last is twice as large as the first. Hash tables of equal size would
+/// all double their capacity at the same time. They would then all be half empty, which wastes memory.
 #[inline]
 pub(super) fn part_of(hash: u64) -> usize {
     const ONE: u64 = 1 << 16;

@@ -8,8 +8,8 @@ use reeve_types::TenantId;
 use super::shard::{SHARDS, part_of};
 use crate::Resolution;
 
-/// The index is split into shards of unequal size (see `part_of`), so that its hash tables do not all grow at the same
-/// time.
+/// The index is split into several hash tables of unequal size (see `part_of`), so that they are not all resized at
+/// the same time.
 #[derive(Default)]
 pub(super) struct TenantIndex {
     parts: [HashTable<Arc<Resolution>>; SHARDS],

@@ -1,4 +1,7 @@
 //! Tests of the cache, with explicit times and revisions.
+//!
+//! A claim is a name that identifies a tenant, such as a slug or a domain. The watch is the stream on which the
+//! registry sends changes. An entry is guarded if the watch will deliver every later change to it.
 
 use std::time::Duration;
 
@@ -41,7 +44,7 @@ fn is_fresh(cache: &Cache, tenant: u8, at: Instant) -> bool {
 const ASK: Lookup = Lookup::Ask { fallback: None };
 
 #[test]
-fn entry_is_fresh_during_its_lease_and_then_a_fallback_until_the_grace_period_ends() {
+fn expired_entry_serves_as_a_fallback_until_the_grace_period_ends() {
     let (cache, now) = (Cache::default(), Instant::now());
     let active = resolution(1, State::Active, 5);
     cache.learn(&slug(1), active.clone(), 5, now);
@@ -256,7 +259,7 @@ fn unlisted_claim_resolves_until_the_tenant_next_changes() {
 }
 
 #[test]
-fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
+fn claim_resolves_to_its_latest_owner() {
     let (cache, now) = (Cache::default(), Instant::now());
     let domain = Selector::domain("a.example").unwrap();
     let both = |tenant, changed| cache.read(wire(tenant, State::Active, changed, &[&domain])).unwrap();
@@ -270,7 +273,8 @@ fn claim_follows_its_current_owner_and_a_tenant_without_claims_is_removed() {
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };
     assert_eq!(held.slug(), "s2");
     assert_eq!(cache.look_up(&slug(1), now), ASK);
-    // The claim also survives the previous owner's removal if that owner's last resolution still listed the claim.
+    // Tenant 3 takes the domain while tenant 2's cached resolution still lists it. Removing tenant 2 must not remove
+    // the domain.
     cache.changed(14, &[both(3, 14)], &[], now);
     cache.changed(15, &[], &[resolution(2, State::Active, 1).tenant.clone()], now);
     let Lookup::Fresh(held) = cache.look_up(&domain, now) else { panic!("expected a fresh entry") };

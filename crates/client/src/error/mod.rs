@@ -27,7 +27,7 @@ pub enum Error {
     /// This resolution is out of date; resolve the tenant again.
     #[error("the placement of {tenant} has changed since it was resolved")]
     Superseded { tenant: String },
-    /// The resource has changed, or another operation has locked it. Read it again before you retry.
+    /// The resource has changed, or another operation has locked it. Read the resource again before you retry.
     #[error("{}", .0.message())]
     Conflict(#[source] RpcError),
     /// The caller's certificate or role does not permit this. Retrying will not help.

@@ -31,8 +31,8 @@ impl Fleet {
                 Ok(transaction) => return Ok(transaction),
                 Err(error) => error,
             };
-            // While the tenant switches to another group, the pool makes its callers wait. That wait can use up
-            // sqlx's acquire timeout, so in that case retry after a timeout too.
+            // While the tenant switches to another group, the pool makes its callers wait, and sqlx may time out.
+            // Treat a pool timeout as transient if such a switch took place during this attempt.
             let was_held = self.inner.pools.was_held(&tenant.tenant, asked_at);
             let is_transient =
                 may_have_moved(&error) || was_held && matches!(error, sqlx::Error::PoolTimedOut);
@@ -41,8 +41,8 @@ impl Fleet {
                 return Err(Error::Database(Arc::new(error)));
             };
             sleep(RENEWAL_PAUSE).await;
-            // Without a watch, the cache would return the same resolution until its lease expires, so ask a node
-            // directly.
+            // If no watch stream is updating the cache, the cache returns the same resolution until the entry
+            // expires. In that case, ask a registry node directly.
             if let (0, Ok(_seat)) = (self.inner.cache.watched(), self.inner.asking.try_acquire()) {
                 // The response updates the cache. If the call fails, the cached entry stays usable.
                 let _ = timeout(deadline.remaining(), self.ask(&selector)).await;

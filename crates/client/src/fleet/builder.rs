@@ -88,7 +88,7 @@ impl Builder {
     /// which also sets how long the saved data stays valid.
     ///
     /// The passwords are not encrypted, but only the file's owner can read them. The file's folder must exist. Several
-    /// processes of one service may share the file. The watch must be enabled.
+    /// processes of one service may share the file. [`watch`](Builder::watch) must be on.
     pub fn offline_cache(mut self, file: impl Into<PathBuf>) -> Builder {
         self.offline_cache = Some(file.into());
         self

@@ -20,9 +20,11 @@ impl Deadline {
         self.limit.saturating_sub(self.began.elapsed())
     }
 
-    /// Whether the caller may keep waiting. `is_held` means that the tenant is paused while an online move switches it
-    /// to a new group. Each call with `is_held` set restarts the timeout, so that the new group has time to start
-    /// accepting the tenant's connections. These restarts never extend the total wait beyond `switch_timeout`.
+    /// Whether the caller may keep waiting.
+    ///
+    /// Pass true for `is_held` while an online move is switching the tenant to a new group. Each such call restarts
+    /// the timeout, so that the new group has time to start accepting the tenant's connections. These restarts never
+    /// extend the total wait beyond `switch_timeout`.
     pub(super) fn may_wait(&mut self, is_held: bool, now: Instant) -> bool {
         let waited = now - self.began;
         if is_held {

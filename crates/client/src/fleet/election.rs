@@ -31,7 +31,7 @@ fn is_switching<T>(found: &Result<T, Error>) -> bool {
 }
 
 impl Fleet {
-    /// Repeats the resolve until the election or the switch is over, or until the deadline passes.
+    /// Keeps resolving the tenant until the election or the switch is over, or until the deadline passes.
     pub(super) async fn wait_for_primary(&self, selector: &Selector, mut found: Found) -> Found {
         let mut deadline = self.deadline();
         while is_under_way(&found.1) && deadline.may_wait(is_switching(&found.1), Instant::now()) {

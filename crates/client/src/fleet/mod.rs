@@ -54,8 +54,10 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWALS_MAX: u32 = 5;
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Resolves tenants and opens pools to their databases. Clones share their state. Dropping the last clone stops the
-/// watch that keeps the cache up to date.
+/// Resolves tenants and opens pools to their databases.
+///
+/// Results are cached, and a stream of changes from the registry (the watch) keeps the cache up to date. Clones share
+/// their state. Dropping the last clone stops the watch.
 #[derive(Clone)]
 pub struct Fleet {
     inner: Arc<FleetInner>,
@@ -154,7 +156,7 @@ impl Drop for FleetInner {
 }
 
 impl Fleet {
-    /// A fleet backed by a mock registry. It needs no node, task or runtime.
+    /// Creates a `Fleet` that is backed by a mock registry. It needs no node, task or runtime.
     #[cfg(feature = "mock")]
     pub(crate) fn played(script: Arc<MockRegistry>) -> Fleet {
         let mut inner = FleetInner::without_nodes(Limits::default(), watch::channel(true).1);
@@ -258,7 +260,7 @@ impl Fleet {
         }
     }
 
-    /// The result when no node has answered: the cached or saved entry if it is still usable, or else `error`.
+    /// Called when no node has answered. Returns a usable entry from memory or from the offline cache, or else `error`.
     fn without_answer(&self, selector: &Selector, error: Error) -> (Source, Result<Arc<Resolution>, Error>) {
         match self.inner.cache.look_up(selector, Instant::now()) {
             Lookup::Fresh(known) => (Source::Memory, Ok(known)),
@@ -274,13 +276,14 @@ impl Fleet {
         }
     }
 
-    /// Returns the offline cache, but only if the task that syncs it failed to reach any node on its latest attempt.
+    /// Returns the offline cache if the registry seems to be down, that is, if the latest sync of that cache reached
+    /// no node.
     fn cut_off(&self) -> Option<&OfflineCache> {
         self.inner.offline.as_deref().filter(|offline| offline.is_cut_off())
     }
 
-    /// Decides whether this caller may call the registry. While the registry is unreachable, a caller with a cached
-    /// fallback gets that fallback as `Err`, unless it is time to probe the registry again.
+    /// Returns `Ok` if this caller may call the registry, or `Err` with a cached fallback to use instead. A fallback
+    /// is returned only while the registry is unreachable and no probe of the registry is due.
     fn leave(&self, selector: &Selector) -> Result<CallPermit, Arc<Resolution>> {
         let now = Instant::now();
         match self.inner.cache.look_up(selector, now) {
@@ -371,8 +374,8 @@ impl Fleet {
         }
         let held = self.inner.pools.close().await;
         let acks = held.iter().map(|one| {
-            // This is best effort. If the acknowledgement is lost, the next password rotation has to wait out its
-            // grace period.
+            // This is best effort. If the report is lost, the registry assumes that this process still uses the
+            // password. The next password rotation then has to wait for its full grace period.
             acknowledge::say(&self.inner.api, one, FAREWELL_TIMEOUT)
         });
         futures::future::join_all(acks).await;

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A probe is a call that tests whether the registry is reachable again. `PAUSE` is the delay from a failed call to
-/// the next probe. `PROBE` is the longest time for which a running probe blocks other probes.
+/// The delay from a failed call to the next probe. A probe is a call that tests whether the registry is reachable
+/// again.
 const PAUSE: Duration = Duration::from_secs(1);
+/// If a probe has not finished after this long, another probe may start.
 const PROBE: Duration = Duration::from_secs(4);
 
 /// `None` while the registry is reachable; otherwise the time at which the next probe may start.

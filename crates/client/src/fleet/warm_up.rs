@@ -25,8 +25,8 @@ use crate::error::status::unanswered;
 use crate::stats::counters::{Outcome, Source};
 use crate::{Error, Fleet, Resolution, Selector};
 
-/// The number of selectors per batch. It is half of the maximum that a node accepts, so that the response fits in one
-/// message even if each tenant has many claims (the names, such as domains, that select the tenant).
+/// The number of selectors per batch. A node accepts twice as many. The smaller size lets the response fit in one gRPC
+/// message even if each tenant has many domains or other names.
 const BATCH: usize = 500;
 /// The maximum number of concurrent batches, so that a starting service does not overload the registry.
 const BATCHES_AT_ONCE: usize = 4;
@@ -53,10 +53,12 @@ impl Fleet {
     /// tenants are skipped. The call itself never fails: failures are listed in the result, and those tenants are
     /// resolved on first use.
     ///
-    /// The watch already loads every visible tenant (see [`ready`](Fleet::ready)). Use `warm_up` if the watch is off,
-    /// or if the service must take requests before the watch has finished loading. The warmed entries expire like any
-    /// other cache entry. Without a watch they are valid for [`LEASE`](crate::LEASE), and while no node answers they
-    /// stay usable for up to [`GRACE`](crate::GRACE).
+    /// By default, a stream from the registry (the watch) already loads every visible tenant; see
+    /// [`ready`](Fleet::ready). Use `warm_up` if the watch is off, or if the service must take requests before the
+    /// watch has finished loading.
+    ///
+    /// The warmed entries expire like any other cache entry. Without a watch, they are valid for
+    /// [`LEASE`](crate::LEASE). While no node answers, they stay usable for up to [`GRACE`](crate::GRACE).
     ///
     /// ```
     /// use reeve_client::{FleetMock, Selector};

@@ -51,7 +51,8 @@ impl IdentityFiles {
     }
 
     /// Renews the certificate whenever half of its lifetime has passed, and updates both `credentials` and these
-    /// files. For a service's identity, this call runs forever. For any other identity, it returns at once.
+    /// files. If the certificate belongs to a service, this call runs forever. Otherwise it returns at once without
+    /// renewing anything.
     pub async fn keep_fresh(self, api: Api, credentials: Credentials) {
         super::keep_fresh(api, credentials, Some(self), drop).await;
     }
@@ -82,8 +83,8 @@ impl IdentityFiles {
         let read = || Credentials::from_files(&self.chain, &self.key, &self.root);
         // Retry once, because a renewal may have replaced the files after we read the chain and before we read the key.
         read().or_else(|_| read()).or_else(|error| {
-            // A renewal renames the chain into place before the key, so the matching key may still be in its `.next`
-            // file.
+            // A renewal writes the new chain and key to `.next` files. It then renames the chain into place, and the
+            // key last. So the key that matches the chain may still be in its `.next` file.
             let next = next_of(&self.key);
             let whole = Credentials::from_files(&self.chain, &next, &self.root);
             let completed = whole.ok().filter(|_| fs::rename(&next, &self.key).is_ok());
@@ -103,9 +104,8 @@ impl IdentityFiles {
         path.push(".lock");
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         if let (Ok(lock), Ok(chain)) = (&created, fs::metadata(&self.chain)) {
-            // If the root user creates the lock file, the certificate's owner must still be able to open that file.
-            // Only the root user can change a file's owner, so the call may fail for other users and its error is
-            // ignored.
+            // Give the lock file to the certificate's owner, who could not open it if it belonged to the root user.
+            // The error is ignored, because only the root user may change a file's owner.
             let _ = fchown(lock, Some(chain.uid()), Some(chain.gid()));
         }
         let opened = created.or_else(|error| match error.kind() {

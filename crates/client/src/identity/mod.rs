@@ -45,8 +45,8 @@ pub(crate) enum RenewalOutcome {
 /// Renews a service's certificate for as long as the service runs. Returns at once for a person's certificate, which
 /// is renewed only when that person runs a command.
 ///
-/// `trust` is not called until the trusted roots change. From then on, it is called with the current roots before each
-/// periodic check of the certificate.
+/// The `trust` callback receives the current root certificates. It is first called when the roots change, and after
+/// that before each periodic check of the certificate.
 pub(crate) async fn keep_fresh(
     api: Api,
     credentials: Credentials,

@@ -75,8 +75,8 @@ impl Admission {
         Ok(TenantDb::new(self.fleet.clone(), resolution))
     }
 
-    /// Handles a token that names several tenants. `selected` is the tenant that the request's other selectors chose.
-    /// If the token names that tenant, this narrows `wish` to that tenant. Otherwise it returns false.
+    /// Checks a token (`wish`) that names several tenants. `selected` is the tenant that the request's other selectors
+    /// chose. If the token names `selected`, this function removes the other names from `wish` and returns true.
     async fn narrow(&self, wish: &mut SelectorCandidate, selected: &Resolution) -> Result<bool, Refused> {
         let mut names = vec![wish.selector.clone()];
         names.append(&mut wish.alternatives);
@@ -97,8 +97,8 @@ impl Admission {
                 }
             }
         }
-        // A name whose lookup failed may belong to the selected tenant. In that case, report the failure rather than
-        // a mismatch.
+        // If a lookup failed, report that failure rather than a mismatch. The name that could not be resolved may
+        // belong to the selected tenant.
         failure.map_or(Ok(false), |error| Err(Refused::Failed(error)))
     }
 

@@ -22,7 +22,7 @@ impl<S: NamedService> NamedService for TenantService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-/// The status has a fixed message. Callers should match on `reeve-reason` in its metadata.
+/// The status has a fixed message. To tell rejections apart, read the `reeve-reason` key of the status's metadata.
 impl From<Refused> for Status {
     fn from(refused: Refused) -> Status {
         status(&refused)

@@ -90,8 +90,8 @@ impl TenantInterceptor {
     fn read(&self, request: &Request<()>) -> Result<Vec<SelectorCandidate>, Refused> {
         let request_uri = request.extensions().get::<RequestUri>();
         if request_uri.is_none() && self.admission.reads_host() {
-            // The host is unavailable. Reject the call, because the host may name a different tenant than the other
-            // selectors do.
+            // Without `keep_host`, the requested host name cannot be read. Reject the call, because that name might
+            // select a different tenant than the other selectors do.
             return Err(set_up_wrongly("the server", "it lacks the grpc::keep_host() layer"));
         }
         let uri = request_uri.map(|request_uri| request_uri.0.clone()).unwrap_or_default();
@@ -116,12 +116,12 @@ impl Interceptor for TenantInterceptor {
                 extensions.insert(found?);
             }
             None => {
-                // Run the lookup in its own task, instead of leaving it to the method to poll. tonic calls the method
-                // only after the request message arrives, so a client that never sends the message would stall the
-                // lookup. That would also stall every other request that waits for the same selector.
+                // Drive the lookup in its own task, because other requests for the same selector wait for it. The
+                // gRPC method may never poll the lookup: tonic calls the method only after the client has sent the
+                // request message.
                 tokio::spawn(finding.clone());
-                // An outer layer may already have selected a tenant. Remove that tenant, so that the method cannot
-                // use it before this lookup has found the same tenant.
+                // An outer layer may already have added a `TenantDb`. Remove it, because the method must not use that
+                // tenant until this lookup has confirmed it.
                 extensions.remove::<TenantDb>();
                 extensions.insert(PendingTenant(finding));
             }

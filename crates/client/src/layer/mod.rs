@@ -109,7 +109,7 @@ where
     }
 }
 
-/// The gRPC method path, or the HTTP method. An HTTP path is not logged, because it may contain patient data.
+/// The gRPC method path, or the HTTP method. An HTTP path is not logged, because it may contain personal data.
 fn operation<B>(request: &Request<B>) -> &str {
     match grpc::is_grpc(request.method(), request.headers()) {
         true => request.uri().path(),

@@ -42,8 +42,8 @@ struct Record {
 #[derive(Clone)]
 pub(super) struct CacheFile {
     pub(super) path: PathBuf,
-    /// The names of the service and its network. This string is stored in the file, and a file that stores a different
-    /// string is ignored.
+    /// The names of the service and its network. They are stored in the file, so that `read` can ignore a file that
+    /// was written for another service or network.
     pub(super) owner: String,
 }
 

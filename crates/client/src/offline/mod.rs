@@ -28,8 +28,8 @@ pub(crate) struct OfflineCache {
     saved: RwLock<Saved>,
     /// True if no registry node answered the sync task's latest periodic request.
     is_cut_off: AtomicBool,
-    /// Cancelling this token stops the sync task. The task then releases its leases, which make password rotations
-    /// wait for the file to be updated.
+    /// Cancelling this token stops the sync task. After that, password rotations no longer wait for this process to
+    /// update the file.
     closing: CancellationToken,
 }
 

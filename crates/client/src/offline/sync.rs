@@ -24,8 +24,8 @@ const LIMITS_EVERY: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of passwords that are fetched before the file is written.
 const FETCHES_MAX: usize = 50;
-/// A saved tenant's expiry time is extended in steps, so that the file is not rewritten in every round. A step is a
-/// tenth of the offline limit, but at most this long.
+/// A saved tenant's expiry time is set a little later than necessary, so that the file is not rewritten in every
+/// round. This margin is a tenth of the offline limit, but at most this long.
 const EXTEND_EVERY_MAX: Duration = Duration::from_secs(600);
 /// The delay before retrying a file write or a certificate renewal.
 const RETRY: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ struct Memory {
     next_renewal: Option<Instant>,
     /// A lease for each saved password. The lease makes a password rotation wait until the file has the new password.
     leases: HashMap<TenantId, (Arc<Resolution>, CredentialLease)>,
-    /// The leases of replaced passwords that are still in the file.
+    /// The leases of old passwords. They are kept until the file no longer contains those passwords.
     outdated: Vec<CredentialLease>,
     /// When to write the file, if it is out of date.
     next_write: Option<Instant>,
@@ -118,8 +118,8 @@ impl OfflineSync {
 
         let wanted = response.certificate_lifetime.and_then(|lifetime| Duration::try_from(lifetime).ok());
         let is_short = wanted.is_some_and(|wanted| identity::lasts_less_than(&self.credentials, wanted));
-        // After a renewal, do not renew again until the registry requires a different lifetime. If the issuing CA
-        // expires soon, even the renewed certificate is too short-lived, and another renewal would not help.
+        // Renew only once for each lifetime that the registry requires. A certificate cannot outlive its issuing CA.
+        // If that CA expires soon, every renewed certificate would be too short-lived.
         if is_short && wanted != memory.renewed_for && is_due(memory.next_renewal) {
             memory.next_renewal = Some(Instant::now() + RETRY);
             match identity::renew(&self.api, &self.credentials, self.files.as_ref()).await {
@@ -180,9 +180,8 @@ impl OfflineSync {
                 saved.filter(|saved| saved.credential.version == resolution.credential_version)
             {
                 if saved.resolution.server_ca_pem() != resolution.server_ca_pem() {
-                    // The saved credential includes the hash of a root certificate, and a pool opens only if the
-                    // server's CA bundle contains that root. The bundle has changed and may no longer contain it, so
-                    // clear the hash.
+                    // The saved credential includes the hash of a root certificate. A pool opens only if the server's
+                    // CA bundle contains that root. Clear the hash, because the new bundle may lack the root.
                     saved.credential.server_ca_sha256.clear();
                 }
                 saved.resolution = resolution.clone();

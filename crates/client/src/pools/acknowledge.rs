@@ -18,13 +18,16 @@ use crate::trace::debug;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The delay between farewells. A farewell is an acknowledgement that this process no longer holds any credential of a
-/// tenant. The registry counts farewells towards its rate limit for fetching credentials. With this delay, farewells
-/// use at most a tenth of that limit. The delay is skipped when there is a backlog of farewells.
+/// The delay between final reports. A final report tells the registry that this process no longer holds any credential
+/// of a tenant.
+///
+/// The registry counts these reports towards its rate limit for fetching credentials. With this delay, they use at
+/// most a tenth of that limit. The delay is skipped when many reports are waiting.
 const FAREWELL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Sends the acknowledgements from the `due` queue in order, and sends farewells while that queue is empty. The queue
-/// has priority, because a password rotation may be waiting for an acknowledgement in it.
+/// Sends the acknowledgements from the `due` queue in order. While that queue is empty, sends the final reports for
+/// tenants that are no longer in use. The queue has priority, because a password rotation may be waiting for one of
+/// its acknowledgements.
 pub(crate) async fn run(api: Api, held: CredentialTracker, mut due: UnboundedReceiver<Acknowledgement>) {
     let mut last_pause = Instant::now();
     loop {

@@ -24,8 +24,8 @@ pub fn two_groups() -> Builder {
     crate::backups::fixture::small_fleet().regions(["vn", "eu"])
 }
 
-/// Adds the backup stores, and creates [`TENANT`] on [`SOURCE`] with 100 patients. The tenant uses the channel `app`,
-/// and is allowed to move to `eu`.
+/// Adds the backup stores, and creates [`TENANT`] on [`SOURCE`] with 100 rows of sample patients. The tenant uses the
+/// channel `app`, and is allowed to move to `eu`.
 pub async fn with_tenant(fleet: &Fleet) -> Result<Hospitals<'_>> {
     let app = Hospitals::new(fleet, &[]).await?;
     fleet.add_backup_stores(0).await?;
@@ -45,7 +45,8 @@ pub async fn operation(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
     response.into_inner().operation.context("no operation")
 }
 
-/// Waits until the copy has caught up and is ready for the switch. Fails at once if the operation ends instead.
+/// Waits until the new database has caught up with the source and is ready for the switch. Fails at once if the
+/// operation ends instead.
 pub async fn wait_ready(app: &Channel<'_>, id: &str) -> Result<v1::Operation> {
     let found = until("a copy that is ready", TIMEOUT, async || {
         let found = operation(app, id).await?;

@@ -9,7 +9,7 @@ use super::{Hospitals, SOURCE, TARGET, expect_group, expect_no_leftovers, two_gr
 use crate::console::person::Person;
 use crate::fixtures::pty::Terminal;
 
-/// `--min-size-gap` is set so low that a difference of one empty database (about 8 MB) between groups exceeds it.
+/// An empty database takes about 8 MB. With a minimum gap of 4 MB, one extra database makes two groups uneven.
 const REBALANCE: &str = "rebalance --min-size-gap 4MB";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,5 @@
-//! Even while no step of a move is running, the source's agent limits how much WAL the move's slot retains. The agent
-//! also cleans up after abandoned moves.
+//! An online move keeps a replication slot on the source group. The agent there limits how much WAL the slot retains,
+//! even between the steps of the move. The agent also cleans up after abandoned moves.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -59,8 +59,8 @@ async fn a_slot_is_dropped_only_if_its_move_is_abandoned_or_exceeds_the_wal_limi
     fleet.shutdown().await
 }
 
-/// Creates the publication and the slot of a move that the registry does not know about. This can happen after the
-/// registry is restored from a backup.
+/// Creates the publication and the slot of a move that the registry has no record of. Restoring the registry from a
+/// backup can leave such objects behind.
 async fn abandon_a_move(app: &Hospitals<'_>, slug: &str) -> Result<()> {
     let oid = app.sql(slug, "SELECT 'public.keyless'::regclass::oid").await?;
     let former =

@@ -16,7 +16,7 @@ use url::Url;
 pub const CLIENT_SECRET: &str = "a secret: with+odd/characters";
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running tests/sso/provider.js.
+/// An OpenID provider process, which runs `tests/sso/provider.js`.
 pub struct Provider {
     pub issuer: String,
     pub process: Child,

@@ -23,7 +23,7 @@ use crate::fixtures::admin::Admin;
 struct World {
     fleet: Fleet,
     provider: Provider,
-    /// The home directory of the person who signs in. It has no certificate at first.
+    /// The home directory of the person who signs in. It starts without a client certificate.
     home: tempfile::TempDir,
     /// The URL of the first node's console.
     web: String,
@@ -100,7 +100,7 @@ impl World {
         Ok(output)
     }
 
-    /// Runs `reeve login`, and enters the code that it prints at the provider.
+    /// Runs `reeve login`, reads the code that it prints, and confirms that code at the provider.
     async fn run_login(&self, words: &str) -> Result<Value> {
         let mut child = self.command(&format!("{words} -o json")).spawn()?;
         let mut messages = BufReader::new(child.stderr.take().context("no stderr")?);
@@ -154,7 +154,7 @@ impl World {
         Ok(browser)
     }
 
-    /// Waits until every node has applied the latest change. Before that, a node may still accept a revoked credential.
+    /// Waits until every node has applied the latest change. A node that lags may still accept a revoked credential.
     async fn catch_up(&self) -> Result<()> {
         for node in self.fleet.nodes() {
             node.api().identities().list_sessions(v1::ListSessionsRequest::default()).await?;

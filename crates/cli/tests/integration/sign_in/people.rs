@@ -1,4 +1,4 @@
-//! Audit records identify people by name, and people who leave lose access.
+//! Tests that audit records identify people by name, and that people lose access when they leave the organization.
 
 use anyhow::{Result, ensure};
 use reqwest::Method;

@@ -1,4 +1,4 @@
-//! Sign-in against imitations of Okta, Keycloak, Entra ID and Google, on one node behind nginx.
+//! Tests sign-in against imitations of Okta, Keycloak, Entra ID and Google. The registry has one node, behind nginx.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::nginx::Nginx;
@@ -62,7 +62,8 @@ impl World {
     async fn rechecks(&self) -> Result<()> {
         let okta = vera(json!({"like": "okta"}));
         self.expect_device_flow(okta.clone(), "Operator").await?;
-        // `device_flow` replays its code, which makes the provider revoke the grant. The next recheck ends the session.
+        // `device_flow` sends its device code twice, and the provider reacts by revoking the grant. The registry's
+        // next recheck therefore ends the session.
         until("the session to end", TIMEOUT, async || {
             Ok(self.admin("session ls")?["sessions"][0].is_null().then_some(()))
         })

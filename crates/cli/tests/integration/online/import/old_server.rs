@@ -141,8 +141,8 @@ impl OldServer {
         self.sql("postgres", &query)
     }
 
-    /// Counts the import's publications, the tables with a changed replica identity, and the replication slots. The
-    /// result looks like `1|1|1`.
+    /// Returns three counts, such as `1|1|1`: publications that the import created, tables with `REPLICA IDENTITY
+    /// FULL`, and replication slots.
     pub fn leftovers(&self) -> Result<String> {
         let query = "SELECT (SELECT count(*) FROM pg_publication WHERE pubname ~ '^reeve_'), \
             (SELECT count(*) FROM pg_class WHERE relreplident = 'f'), (SELECT count(*) FROM pg_replication_slots)";
@@ -186,7 +186,7 @@ impl Running {
         Ok(fs::read_to_string(self.output.path())?)
     }
 
-    /// Waits until the import's copy has caught up, and returns the id of its operation.
+    /// Waits until the new database has caught up with the source. Returns the id of the import operation.
     pub async fn ready(&mut self, app: &Channel<'_>) -> Result<String> {
         let id = until("the import's operation", TIMEOUT, async || {
             let (has_ended, output) = (self.child.try_wait()?.is_some(), self.output()?);

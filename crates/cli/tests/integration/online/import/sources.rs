@@ -57,9 +57,9 @@ async fn a_standby_and_a_pooler_are_refused_and_a_former_tenant_is_imported() ->
     a_pooler_is_refused(&app, &old).await.context("PgBouncer")?;
     old.expect_untouched()?;
 
-    // Import a database that was once a tenant. It already has a `_reeve` migration table, which the import must
-    // rewrite.
-    // This import connects as a superuser through the Unix socket.
+    // Import a database that was exported from a tenant. The database already has Reeve's table of applied
+    // migrations, and the import must rewrite that table. This import connects as a superuser through the Unix
+    // socket.
     app.onboard("vn", &["left"]).await?;
     let dump = old.folder().join("left.dump");
     app.expect(&format!("tenant export left {}", dump.display()), 0, &[])?;
@@ -87,8 +87,8 @@ async fn an_import_over_verified_tls_survives_a_truncate_just_as_the_dump_begins
     let refused = Running::start(&mut import(&app, "acme", &url(&fleet.admin_files().ca), ""))?;
     refused.expect(1, &["certificate"]).await?;
 
-    // Wrap `pg_dump`, so that its first run with `--snapshot` starts only once a TRUNCATE is waiting for the
-    // import's locks.
+    // This script wraps `pg_dump`. The first time it is called with `--snapshot`, it sends a TRUNCATE to the source.
+    // It waits until the import's locks block the TRUNCATE, and then runs the real `pg_dump`.
     let script = r#"#!/bin/sh
 PATH=${PATH#*:}
 case "$*" in *--snapshot*) if mkdir "$0.once" 2>/dev/null; then

@@ -9,7 +9,7 @@ pub enum Mutant {
     AnswerBeforeFlush,
     /// A linearizable read skips the ReadIndex round.
     ReadWithoutIndex,
-    /// When a node requests a read index, the leader assumes without checking that the two of them form a quorum.
+    /// When a node requests a read index, the leader does not check whether that node and the leader form a quorum.
     BelieveWitness,
     /// Recovery applies only the entries that the surviving node knew to be committed.
     RecoverCommittedOnly,
@@ -61,8 +61,8 @@ pub enum Mutant {
     RefuseBlindly,
     /// Each API call blocks its thread for a while.
     HeavyCalls,
-    /// A node that installs a snapshot keeps uncommitted entries that have a later term or leader than the snapshot's
-    /// last entry.
+    /// After installing a snapshot, a node keeps uncommitted entries that come from a later leader than the snapshot's
+    /// last entry does.
     KeepLaterTail,
     /// A replication stream measures its timeout from the last response, even if the stream has been idle since then.
     SilenceFromAnswer,

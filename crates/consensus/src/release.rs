@@ -68,7 +68,8 @@ pub const NEXT: &str =
     "install the program that the other nodes run and restart this node; it resumes where it stopped";
 
 /// Imitates a future release that has a command unknown to this release.
-/// When the build pretends to be newer, it proposes that command in order to create a region named `next-*`.
+/// If the build pretends to be newer, it creates regions named `next-*` with `Command::Rehearse` instead of
+/// `Command::CreateRegion`.
 #[cfg(feature = "mutants")]
 pub fn rehearsed(command: reeve_domain::Command) -> reeve_domain::Command {
     use reeve_domain::Command;

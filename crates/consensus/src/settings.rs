@@ -16,8 +16,8 @@ pub struct Settings {
     pub timing: Timing,
     /// The number of entries between snapshots.
     pub snapshot_entries: u64,
-    /// How many entries stay in the log although a snapshot covers them. They let a node that was briefly absent catch
-    /// up without a snapshot.
+    /// How many entries stay in the log although a snapshot covers them. After a brief outage, a node can catch up
+    /// from these entries instead of a snapshot.
     pub trailing_entries: u64,
     /// How often the nodes compare hashes of their replicated `State`, to detect divergence.
     pub compare_every: Duration,

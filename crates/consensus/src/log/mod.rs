@@ -83,7 +83,7 @@ struct Inner {
     pending: Vec<IOFlushed<C>>,
     /// When the current flush began.
     in_flight: Option<Instant>,
-    /// A flush has failed: nothing may count as durable any more.
+    /// Whether a flush has failed. After a failure, no further entry may be reported as durable.
     failed: bool,
 }
 
@@ -314,9 +314,9 @@ impl Shared {
 
     /// Ends the process if a write failed.
     ///
-    /// Any write may create a new log file, and that fails if disk space or file descriptors have run out. A restart
-    /// can fix such a failure, so the process must exit with the code that allows a restart. If the error were left to
-    /// openraft, the process would instead exit with the code for a permanent failure.
+    /// Any write may create a new log file, which fails if disk space or file descriptors have run out. A restart can
+    /// fix such a failure, so the process must use the exit code that allows a restart. If openraft handled the error,
+    /// the process would use the exit code for a permanent failure instead.
     fn grown<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| self.fatal.raise_for("the log cannot grow", error))
     }

@@ -28,7 +28,7 @@ use crate::threads::give_way;
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-/// The check of an open log pauses each time it has read or decrypted this many bytes.
+/// `check` pauses each time it has read or decrypted this many bytes.
 const BYTES_AT_ONCE: usize = 128 << 10;
 /// While the log is open, a write to its newest file may be in progress. So that file counts as damaged only after this
 /// many reads have failed, with a delay of `WRITTEN_NOW` between them.

@@ -23,8 +23,7 @@ const FILE: &str = "durable.json";
 pub(crate) struct DurableWatermark {
     path: PathBuf,
     state: Mutex<WatermarkState>,
-    /// Held while the file is written. It is separate from `state`, so that recording progress never waits for the
-    /// disk.
+    /// Held while the file is written. This is a separate lock, so that an update of `state` never waits for the disk.
     writing: Mutex<()>,
     /// Whether the file is damaged. Only `open_remains`, which recovery uses, accepts a damaged file.
     is_damaged: bool,

@@ -41,7 +41,7 @@ pub(crate) struct StatusPoll {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CompleteArchive {
     pub(crate) upto: u64,
-    /// How many entries the leader had after `upto` when it polled.
+    /// The leader's last log index at the time of the poll, minus `upto`.
     pub(crate) lag: u64,
 }
 
@@ -100,8 +100,8 @@ impl IncompleteSince {
 impl Consensus {
     /// The index up to which this node's archive is complete, or `None` if it has a gap.
     pub(crate) fn own_whole(&self) -> Option<u64> {
-        // Read the index first, then ask the archive. A node that installs a snapshot records the gap before it
-        // publishes the snapshot's `State`. So if the index lies after a gap, that gap has already been recorded.
+        // Read the applied index before checking the archive for gaps. When a node installs a snapshot, it records
+        // the gap before it publishes the new applied index. So this order cannot miss a gap below the index.
         let applied_index = self.published().applied_index;
         self.handlers().archive_is_whole().then_some(applied_index)
     }

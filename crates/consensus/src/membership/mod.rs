@@ -87,8 +87,8 @@ pub(crate) struct MembershipView {
     pub(crate) matched: BTreeMap<u64, u64>,
     /// The nodes whose archive is complete, and up to which index. May include this node.
     pub(crate) whole: BTreeMap<u64, CompleteArchive>,
-    /// No voter has had a complete archive for some time, so a learner has no source from which to fill the gaps in its
-    /// own archive.
+    /// Whether every voter's archive has been incomplete for some time. If so, a learner cannot fill the gaps in its
+    /// own archive, and is promoted despite them.
     pub(crate) nobody_is_whole: bool,
     pub(crate) last_index: u64,
     /// The last purged index. A node that lacks this entry gets a snapshot, which leaves a gap in its archive.
@@ -97,8 +97,8 @@ pub(crate) struct MembershipView {
 }
 
 impl MembershipView {
-    /// Whether the remaining voters would have a healthy quorum without `node`. Without such a quorum, the removal
-    /// could never commit and would block all writes. The node then stays until it has a replacement.
+    /// Whether a majority of the other voters is healthy. If not, `node` must remain a voter, because its removal
+    /// could not commit and would block all writes.
     fn can_decide_without(&self, voters: &BTreeSet<u64>, node: u64) -> bool {
         let left: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != node).collect();
         let well = left.intersection(&self.well).count();

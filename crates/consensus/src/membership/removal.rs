@@ -88,8 +88,8 @@ impl Consensus {
             let permit = async {
                 let _lock = self.exit().clone().lock_owned().await;
                 let term = self.term();
-                // The ReadIndex request is queued after all earlier proposals. So when the request returns, those
-                // proposals are in the log, even if their callers have given up.
+                // Raft handles the ReadIndex request after all earlier proposals. So when the request returns, those
+                // proposals are in the log, even if their callers have stopped waiting.
                 let index = self.leader_read_index().await?;
                 let last = self.raft().metrics().borrow_watched().last_log_index;
                 self.wait_for_index(index.max(last.unwrap_or_default())).await;
@@ -102,7 +102,7 @@ impl Consensus {
                     time::sleep(POLL_INTERVAL).await;
                 }
             };
-            // A timeout is no error here: `may_leave` checks again whether the previous removal has finished.
+            // Ignore a timeout, because `may_leave` checks again whether the previous removal has finished.
             let _ = time::timeout_at(deadline.min(time::now() + BEFORE_MAX), before).await;
             Ok(permit)
         })

@@ -1,5 +1,6 @@
-//! Tracks which release each node runs, and which cluster versions the node supports. Each node reports this when it
-//! responds to the leader's status message. The leader forwards the reports in its next status message.
+//! Tracks which release each node runs, and which cluster versions the node supports. Each node reports both when it
+//! responds to the leader's status message. The leader forwards the reports to the other nodes in its next status
+//! message.
 //!
 //! The reports are never written to the Raft log. The log holds only the command that raises the cluster version.
 

@@ -238,8 +238,9 @@ impl RaftNetworkV2<C> for PeerClient {
 impl PeerClient {
     /// Sends a vote or pre-vote request. It uses the heartbeat connection, so that no replication data delays it.
     ///
-    /// The peer remembers how far this node had flushed its log, and returns that index in the response. If this node's
-    /// log ends before that index, its data directory was rolled back. The node then stops instead of being elected.
+    /// The peer remembers how far this node had flushed its log, and returns that index in the response. If the local
+    /// log ends before that index, the local data directory was rolled back. This node then stops, so that it cannot
+    /// be elected.
     async fn request_vote<F>(
         &self,
         rpc: VoteRequest<C>,

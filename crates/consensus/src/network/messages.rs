@@ -64,9 +64,11 @@ impl VoteMessage {
         }
     }
 
-    /// Converts the message to openraft's type. A request from an older release does not name the leader that ordered
-    /// the transfer. In that case, this node assumes that the leader named in `own_vote` ordered the transfer. Older
-    /// releases make the same assumption.
+    /// Converts the message to openraft's type.
+    ///
+    /// During a leadership transfer, a request from an older release does not name the leader that ordered the
+    /// transfer. This node then assumes that the order came from the leader in `own_vote`. Older releases make the
+    /// same assumption.
     pub(crate) fn into_request(self, own_vote: Option<Vote>) -> VoteRequest<C> {
         let assumed = own_vote.filter(|_| self.leadership_transfer);
         VoteRequest {

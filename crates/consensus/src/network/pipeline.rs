@@ -73,8 +73,8 @@ fn unreachable(why: &str) -> RPCError<C> {
 struct Outbound<S> {
     links: PeerChannels,
     target: u64,
-    /// The source of the requests, and the queue that they are sent to. Set to `None` after the last request, which
-    /// closes this side of the stream. The peer then closes its side too.
+    /// The source of the requests, and the queue that they are sent to. After the last request, this field is set to
+    /// `None` to close this side of the stream. The peer then closes its side too.
     open: Option<(S, mpsc::Sender<wire::AppendStreamRequest>)>,
     pending: PendingResponses,
 }
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_timeout_starts_when_a_response_is_pending() {
+    fn the_timeout_runs_only_while_a_response_is_pending() {
         let start = Instant::now();
         let (ms, at) = (Duration::from_millis, |ms| start + Duration::from_millis(ms));
         let mut pending = PendingResponses::new(start);

@@ -138,8 +138,8 @@ impl PeerServer {
         envelope.map_or(0, |envelope| self.consensus.others().held_by(envelope.from))
     }
 
-    /// Whether State lists `node`. Also returns true if the local State is still empty, or if it lags so far that it
-    /// has not assigned that node id yet.
+    /// Whether the replicated State lists `node`. Also returns true if the local copy of State is empty, or is too old
+    /// to know that node id.
     fn is_on_roll(&self, node: u64) -> bool {
         let state = &self.consensus.published().state;
         state.nodes.contains_key(&NodeId(node)) || state.nodes.is_empty() || state.next_node.0 <= node

@@ -27,9 +27,9 @@ pub(crate) async fn install(
 /// shorter than the snapshot can end with such entries. openraft would keep treating them as the end of the log, and
 /// could not append after the snapshot.
 ///
-/// The caller must first inform this node that `last` is committed, because the leader may replace the entries while
-/// this function runs. If the node knows that `last` is committed, it treats the replacements as committed as soon as
-/// they arrive. This function then cannot truncate them by mistake.
+/// The caller must first inform openraft that `last` is committed. While this function runs, the leader may replace
+/// the conflicting entries with correct entries. openraft then treats the correct entries as committed as soon as they
+/// arrive, so this function cannot truncate them by mistake.
 async fn cut_later_tail(raft: &Raft, vote: Vote, last: LogId) -> Result<(), RaftError<C>> {
     let first = raft.with_raft_state(move |state| {
         let uncommitted = state.local_committed().map_or(0, |id| id.index + 1)..=last.index;

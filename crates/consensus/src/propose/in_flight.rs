@@ -30,8 +30,8 @@ struct TermRequests {
 impl InFlightRequests {
     /// Records a request that is about to be appended, and forgets the requests of earlier terms.
     ///
-    /// Those older requests need no tracking. `Consensus::refuse` refuses nothing until the leader has committed an
-    /// entry of its own term, and by then the older requests have been applied or truncated.
+    /// Forgetting them is safe. A leader refuses requests only after it has committed an entry of its own term (see
+    /// `Consensus::refuse`). By then, the requests of earlier terms have been applied or truncated.
     pub(crate) fn write(&self, term: u64, entry: &Entry) {
         let hash = self.hash(entry);
         let mut written = self.0.written.lock();
@@ -41,7 +41,7 @@ impl InFlightRequests {
         written.requests.insert(hash);
     }
 
-    /// The hash of an applied entry, or `None` if no requests are tracked, as is usual on a follower.
+    /// Hashes an applied entry. Returns `None` if no requests are tracked, which is the usual case on a follower.
     pub(crate) fn hash_if_any(&self, entry: &Entry) -> Option<u64> {
         let is_any = !self.0.written.lock().requests.is_empty();
         is_any.then(|| self.hash(entry))

@@ -1,8 +1,8 @@
 //! Handles proposals. The leader appends them to the log, and a follower forwards them to the leader in batches.
 //!
 //! ```text
-//! propose ─► leads? ──► policy (again) ─► stamp ─► log
-//!              └─ no ─► queue ─► ≤ 512 in a batch, ≤ 4 batches under way ─► the leader's propose_here
+//! propose ─► leader? ─► check the policy again ─► set the timestamp ─► log
+//!              └─ no ─► queue ─► ≤ 512 in a batch, ≤ 4 batches in flight ─► the leader's propose_here
 //! ```
 //! Without a leader, a proposal waits until its deadline. When the leader changes, proposals in flight are sent again.
 //! That is safe because the state machine returns the original result for a request that it has seen before.
@@ -45,7 +45,7 @@ const LARGE_ENTRY_BYTES_MAX: usize = reeve_domain::schema::LIST_BYTES_MAX + ENTR
 const BATCHES_MAX: usize = 4;
 /// The capacity of the queue. When it is full, callers wait.
 const QUEUE: usize = 4096;
-/// The timeout of a batch. After it, the batch's proposals are sent again.
+/// If a batch gets no response within this time, its proposals are sent again.
 const BATCH_LIMIT: Duration = Duration::from_secs(5);
 /// The pause after a failed attempt, so that retries do not overload a new leader.
 const PAUSE: Duration = Duration::from_millis(20);

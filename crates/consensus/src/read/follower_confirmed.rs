@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! reads begin ─► follower sends its vote ─► leader: same vote, and the two are a quorum ─► read index, at once
-//!                                              └ otherwise: a round of heartbeats, as for its own reads
+//!                                              └ otherwise: the leader runs a round of heartbeats
 //! ```
 //! A round of heartbeats proves that a quorum still followed this leader after the reads began. So no later leader can
 //! have acknowledged a write before the reads began.

@@ -33,7 +33,7 @@ pub(crate) struct Freshness {
 struct LeaderContact {
     term: u64,
     at: Instant,
-    /// The latest `at` of this contact and all earlier ones.
+    /// The highest `at` among this contact and all contacts that arrived before it.
     latest: Instant,
     committed_index: u64,
     quorum_age: Duration,

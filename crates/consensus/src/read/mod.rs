@@ -25,8 +25,8 @@ use crate::network::channels::ChannelKind;
 const WAITING_MAX: usize = 4096;
 const ROUND_LIMIT: Duration = Duration::from_secs(2);
 /// After a round with at least this many readers, the loop pauses for one timer tick, so that more readers can share
-/// the next round. A lone reader is never delayed. One round costs the cluster about as much as serving this many
-/// reads.
+/// the next round. A lone reader is never delayed. The value was chosen because one round costs the cluster about as
+/// much as ten reads.
 const MANY: usize = 10;
 const REST: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -201,8 +201,8 @@ impl Consensus {
             biased;
             answer = client.read_index(wire::ReadIndexRequest { envelope }) => {
                 let answer = answer.ok()?.into_inner();
-                // Fail if this node's data directory was rolled back. It has then forgotten how it voted, so the vote
-                // that it sent cannot confirm a read.
+                // Fail if this node's data directory was rolled back. The node may then have forgotten a later vote,
+                // so the vote that it just sent cannot confirm a read.
                 self.others().remind(answer.caller_held).ok()?;
                 Some(answer.index)
             }

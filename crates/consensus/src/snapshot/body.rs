@@ -131,8 +131,8 @@ fn unread(cluster: &PartialCluster, error: &Error) -> BodyError {
     }
 }
 
-/// Classifies an error in assembling the pieces. The error counts as damage if this release supports the cluster
-/// version. Otherwise it means that another release wrote the data.
+/// Classifies an error that occurred while the pieces were assembled. If this release supports the cluster version,
+/// the data is damaged. Otherwise, another release wrote the data.
 fn unfit(cluster: &PartialCluster, why: InvalidPieces) -> BodyError {
     match release::check(cluster.version) {
         Ok(()) => BodyError::Damaged(why.to_string()),

@@ -51,7 +51,7 @@ pub(crate) struct SnapshotStore {
     cluster: String,
     sealer: EnvelopeKey,
     drafts: Arc<AtomicU64>,
-    /// A snapshot was due but could not be written.
+    /// Whether a new snapshot is overdue, for example because the last attempt to write a snapshot failed.
     owed: Arc<AtomicBool>,
     readers: Readers,
     damages: DamageList,
@@ -123,8 +123,7 @@ impl SnapshotStore {
         Ok(taken)
     }
 
-    /// The newest snapshot. Only its header is read, because a longer read would keep the state machine from applying
-    /// entries.
+    /// The newest snapshot. Only its header is read, because the state machine cannot apply entries during this call.
     ///
     /// Fails if the newest snapshot is known to be damaged. An older snapshot cannot be used instead, because the log
     /// entries that follow it may have been purged.
@@ -140,7 +139,7 @@ impl SnapshotStore {
             }
             match meta_of(self, &path) {
                 Ok(meta) => return Ok(Some((meta, SnapshotFile { path, _draft: None }))),
-                // The file was damaged, and has been removed meanwhile.
+                // The file was removed as damaged after it was listed, so list the files again.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && tries <= KEEP => {}
                 Err(error) => return Err(self.give_up(&path, error)),
             }

@@ -5,8 +5,8 @@
 //!        ▲                            │
 //!        └─ received part is kept ◄───┘ interrupted
 //! ```
-//! A node keeps at most one partial snapshot. A transfer can be resumed only by the node that began it, and only with
-//! the same file. A new transfer cancels the current one.
+//! A node keeps at most one partial snapshot. A transfer can be resumed only by the same sender, and only with the
+//! same file. A new transfer cancels the running transfer.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};

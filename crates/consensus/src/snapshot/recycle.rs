@@ -17,8 +17,8 @@ use super::SnapshotStore;
 const SPARE: &str = "old.spare";
 
 impl SnapshotStore {
-    /// Keeps a former snapshot as the spare file. Returns false if there is a spare already, or the file has a hard
-    /// link.
+    /// Keeps an old snapshot's file as the spare. Does nothing and returns false if a spare already exists, or if the
+    /// file has a second hard link.
     pub(super) fn keep_spare(&self, file: &Path) -> io::Result<bool> {
         let spare = self.folder.join(SPARE);
         let is_kept = fs::metadata(file)?.nlink() == 1 && !spare.try_exists()?;

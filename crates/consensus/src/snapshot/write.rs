@@ -16,8 +16,8 @@ use super::{Draft, SnapshotFile, SnapshotStore, body};
 use crate::threads::give_way;
 use crate::types::SnapshotMeta;
 
-/// The writer syncs and pauses after this many bytes. The Raft log is on the same disk, so its flushes must wait while
-/// the snapshot's data is written.
+/// The writer syncs and pauses after this many bytes. A larger write would delay the flushes of the Raft log, which is
+/// on the same disk.
 const BYTES_AT_ONCE: usize = 256 << 10;
 /// The writer yields the CPU after this many bytes, which take about 0.1 ms to encode.
 const PIECE_BYTES: usize = 32 << 10;

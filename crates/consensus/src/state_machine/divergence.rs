@@ -77,7 +77,7 @@ pub(crate) enum DataDirFault {
     RolledBack(u64),
 }
 
-/// The fields that are read from the marker file, which keeps a faulty data directory from being used again.
+/// The fields that are read from the marker file. A node refuses to start if its data directory contains this file.
 ///
 /// A marker from an older release has no `flaw` field. Such a marker always means that the directory has diverged.
 #[derive(Deserialize)]
@@ -202,7 +202,7 @@ impl DataDirFault {
     }
 }
 
-/// Stops this node permanently: writes a marker that keeps its data directory from being used again, then exits.
+/// Stops this node permanently. Writes a marker file that prevents a restart on this data directory, then exits.
 pub(crate) fn condemn(folder: &Path, fatal: &Fatal, flaw: DataDirFault, why: &str) {
     let text = serde_json::json!({ "flaw": flaw, "why": why, "crc32c": flaw.sum() }).to_string();
     if let Err(error) = files::write(&folder.join(CONDEMNED), text.as_bytes()) {

@@ -168,7 +168,7 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Stops the node if the error means that another release wrote the snapshot and this release cannot read it.
+    /// Stops the node if the error shows that the snapshot comes from an incompatible release.
     fn stop_if_unknown(&self, error: io::Error) -> io::Error {
         if error.kind() == io::ErrorKind::Unsupported {
             self.fatal.raise(&error.to_string());
@@ -243,8 +243,8 @@ impl RaftStateMachine<C> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // Skip the snapshot on a full disk, unless `force` is set. openraft sets `force` at startup, and then panics
-        // if it gets no builder. If the forced snapshot fails, it is retried later.
+        // Skip the snapshot on a full disk, unless `force` is set. openraft sets `force` at startup, and would panic
+        // if that call returned `None`. If the forced snapshot fails, it is retried later.
         if !force && self.disk.as_ref().is_some_and(|disk| disk.health().full) {
             self.store.owe();
             return None;

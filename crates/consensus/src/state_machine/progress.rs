@@ -20,7 +20,8 @@ pub(crate) struct Progress {
 struct Waiters {
     by_goal: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     count: usize,
-    /// The number of waiters after the last cleanup. The next cleanup waits until that number has doubled.
+    /// The number of waiters that remained after the last cleanup. The next cleanup runs only when `count` is more
+    /// than twice this number.
     left: usize,
 }
 

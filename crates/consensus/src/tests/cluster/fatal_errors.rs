@@ -121,10 +121,10 @@ async fn a_node_that_cannot_write_snapshots_keeps_running_and_retries() {
     assert!(cluster.ended.lock().is_empty(), "{:?}", cluster.ended.lock());
 }
 
-/// The log must report this error itself, so that the exit code can allow a restart. openraft would report only a
-/// generic log failure, which counts as permanent.
+/// If `LogStore` cannot create a file, it must raise the fatal error itself, so that the process exits with a code
+/// that allows a restart. openraft would report only a generic log failure, which counts as permanent.
 #[tokio::test]
-async fn the_log_reports_a_failure_to_create_a_file_itself() {
+async fn the_log_raises_a_fatal_error_if_it_cannot_create_a_file() {
     for what in ["a vote", "a cut", "a commit", "a purge"] {
         let (folder, ended) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(String::new())));
         let captured = ended.clone();

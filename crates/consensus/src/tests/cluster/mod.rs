@@ -87,7 +87,7 @@ pub(super) struct Cluster {
     pub(super) ended: Arc<parking_lot::Mutex<Vec<(u64, String)>>>,
 }
 
-/// A sink that can block a snapshot while it is being built or installed.
+/// An `AppliedSink` with which a test can pause the building or the installation of a snapshot.
 #[derive(Default)]
 pub(super) struct BlockingSink {
     state: parking_lot::Mutex<BlockingState>,

@@ -95,7 +95,7 @@ async fn rolled_back_follower_does_not_confirm_reads() {
     let (leader, follower) = (&cluster.nodes[&id].consensus, &cluster.nodes[&other].consensus);
     follower.read(ReadConsistency::Linearizable, soon()).await.unwrap();
 
-    // Imitate a rollback: make the leader remember a higher log index for the follower than the follower has.
+    // Imitate a rollback: make the leader record that the follower's log was once longer than it is now.
     let once = follower.published().applied_index + 1_000;
     leader.others().record_held(other, once, once);
     let shortly = tokio::time::Instant::now() + Duration::from_secs(1);

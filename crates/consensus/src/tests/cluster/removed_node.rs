@@ -56,7 +56,8 @@ async fn a_removed_node_may_request_votes_until_its_removal_is_committed() {
     let denied = asks_for_a_vote(&mut removed).await.unwrap_err();
     assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, "the calling node was removed"));
 
-    // A fake leader removes the node from a group of three in two steps, and commits only the first.
+    // A fake leader removes node 2 from a group of three voters. The removal takes two log entries, and the leader
+    // commits only the first entry.
     let last = node.raft().metrics().borrow_watched().last_applied.unwrap();
     let nodes: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::new(format!("n{id}")))).collect();
     let left: BTreeMap<u64, BasicNode> = [1, LEADER].map(|id| (id, nodes[&id].clone())).into();

@@ -7,9 +7,10 @@ use std::net::Ipv6Addr;
 use percent_encoding::percent_decode_str;
 
 const SCHEMES: [&str; 2] = ["postgres", "postgresql"];
-/// The query parameters whose values may contain an unencoded `@`. An `@` in any other parameter, or in the URL's
-/// address or path, is refused. Such an `@` suggests that the password was not percent-encoded, and that the URL was
-/// split in the wrong place.
+/// The query parameters whose values may contain an unencoded `@`.
+///
+/// The parser refuses an `@` in any other parameter, or in the URL's address or path. Such an `@` suggests that the
+/// password was not percent-encoded, and that the URL was split in the wrong place.
 const MAY_HOLD_AT: [&str; 11] = [
     "application_name",
     "dbname",
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_of_a_parameter_counts() {
+    fn a_repeated_parameter_has_its_last_value() {
         let mut info = ConnInfo::parse("postgres://u@a?host=b&user=").unwrap();
         assert_eq!(info.take("host").as_deref(), Some("b"));
         assert_eq!(info.take("user"), None);

@@ -149,8 +149,7 @@ impl From<sqlx::Error> for Error {
             return without_sqlstate(&error);
         };
         let code = db_error.code().map(|c| c.into_owned()).unwrap_or_default();
-        // Omit the table's name if the error came from RAISE, which can put any text, even tenant data, into that
-        // field.
+        // Omit the table name if the error came from RAISE. RAISE can set the table name to any text, even tenant data.
         let is_raised = db_error.try_downcast_ref().is_some_and(redact::is_raised);
         refused(code, db_error.table().filter(|_| !is_raised))
     }
@@ -171,8 +170,8 @@ impl From<io::Error> for Error {
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
-        // The message may name configuration keys under `backup.s3`. Remove that prefix, because the user sets these
-        // values with flags of `backup store add`.
+        // The message may name a setting as `backup.s3.KEY`. Remove the prefix, because the user sets these values
+        // with flags of `backup store add`, not in a configuration file.
         let what = error.what.replace("backup.s3.", "");
         match error.reason {
             Reason::Damaged => Error::permanent(DAMAGED, format!("the backup is damaged: {what}")),

@@ -10,7 +10,7 @@ use sqlx::AssertSqlSafe;
 pub struct Ident(String);
 
 impl Ident {
-    /// The name of the tenant's database, which is also the name of the tenant's group role.
+    /// The name of the tenant's database. The tenant's group role has the same name.
     pub fn of(tenant: &TenantId) -> Ident {
         Ident(tenant.to_string())
     }
@@ -25,12 +25,12 @@ impl Ident {
         Ident(format!("{tenant}_read"))
     }
 
-    /// The role whose members `pg_hba.conf` admits to the tenant's database. It has no privileges.
+    /// A role without privileges. `pg_hba.conf` allows the members of this role to connect to the tenant's database.
     pub fn admitted(tenant: &TenantId) -> Ident {
         Ident(format!("{tenant}_login"))
     }
 
-    /// On a shared server: the login that dumps the tenant's databases.
+    /// The login role that dumps the tenant's databases on a shared server.
     pub fn dump(tenant: &TenantId) -> Ident {
         Ident(format!("{tenant}_dump"))
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn names_derive_only_from_ids_and_literals_are_escaped() {
+    fn names_and_literals_cannot_inject_sql() {
         let tenant = TenantId::from_random(1);
         assert_eq!(Ident::of(&tenant).quoted(), "\"t_000000000001\"");
         assert_eq!(Ident::role(&tenant, RoleSuffix::Mig).as_str(), "t_000000000001_mig");

@@ -1,9 +1,9 @@
 //! Marks the agent's own sessions. The code that reads PostgreSQL's log uses the marks to recognise these sessions,
 //! and to find the operation that each session belongs to.
 //!
-//! A session's role does not identify the agent. A person on the Unix socket uses the same role as the agent, and a
-//! tenant uses the same role as the agent's probes. So the agent appends a mark to its `application_name`. The mark is
-//! a serial number and a MAC of that number.
+//! A session's role is not enough to recognise the agent. A person who connects through the Unix socket uses the
+//! agent's role, and the agent's probes use a tenant's role. So the agent appends a mark to its `application_name`.
+//! The mark is a serial number and a MAC of that number.
 //!
 //! A copied mark is useless, because the log reader accepts each mark only once. By the time that another session can
 //! see a mark, PostgreSQL has already logged the agent's login with that mark.
@@ -22,7 +22,7 @@ use crate::sql::command::Kind;
 
 /// The agent's role on a PostgreSQL server that the agent itself runs.
 pub const SUPERUSER: &str = "ctl_agent";
-/// A script that contains a password is not logged. A summary line with this prefix is logged instead.
+/// The prefix of the summary line that is logged in place of a script that contains a password.
 pub const ANNOUNCED: &str = "reeve-agent runs: ";
 /// The prefix of the `application_name` of a session that a person opens with `reeve-agent psql`. The person's OS user
 /// name follows, percent-encoded.
@@ -35,8 +35,8 @@ pub(crate) const MARKED: &str = " [0-9a-f]+[.][0-9a-f]{16} ";
 /// The name that precedes a mark is truncated to this length, because PostgreSQL keeps only 63 bytes of an
 /// `application_name`.
 const NAME_CHARS_MAX: usize = 12;
-/// How many serial numbers are remembered. A mark is refused if the log already has this many marks with higher serial
-/// numbers.
+/// How many serial numbers [`Seen`] remembers. It refuses a mark that is older than all of them, because it cannot
+/// tell whether that mark was already used.
 const SEEN_MAX: usize = 256;
 
 static KEY: OnceLock<hmac::Key> = OnceLock::new();
@@ -80,8 +80,8 @@ pub fn marked(name: &str) -> String {
 pub(crate) fn mark(options: PgConnectOptions) -> PgConnectOptions {
     let name = options.get_application_name().unwrap_or("reeve-agent").to_owned();
     match (options.get_username() == SUPERUSER, name.as_str()) {
-        // Leave the name unchanged. On a shared server, an agent that takes over uses this name to find its
-        // predecessor's sessions.
+        // Leave the name unchanged. When another agent takes over a shared server, it finds this agent's sessions by
+        // this name.
         (true, name) if name.contains(" @") => options,
         (true, _) | (false, "reeve-probe" | "reeve-backup" | "reeve-cdc") => {
             options.application_name(&marked(&name))

@@ -29,8 +29,8 @@ impl Selection {
         self.masker.is_some()
     }
 
-    /// Whether the table is selected. A table that cannot be streamed can still be selected, so that the consumer
-    /// receives its description.
+    /// Whether the table is selected. A table can be selected even if its rows cannot be streamed. The consumer then
+    /// receives only the table's description.
     pub fn includes(&self, table: &Table) -> bool {
         let root = table.root();
         let without_columns = |masker: &Masker| masker.table(&root.schema, &root.table, &[]).ok();
@@ -74,7 +74,7 @@ impl Selection {
         let needs_more = |position: &usize| masker.subject_of(*position).is_some_and(|by| !is_key(by));
         match (0..columns.len()).filter(|position| is_key(*position)).find(needs_more) {
             Some(position) => Err(unfit(format!(
-                "{root}.{} is a key column, but its shift depends on a column outside the key",
+                "{root}.{} is a key column, but its masking rule depends on a column outside the key",
                 columns[position].name
             ))),
             None => Ok(Some(masker)),
@@ -88,7 +88,7 @@ impl Selection {
             return Ok(());
         };
         let (old_table, new_table) = (before.root().to_string(), after.root().to_string());
-        // A table that is new to the stream is checked even if its columns keep their names.
+        // If the change adds the table to the stream, check every column, not only the renamed ones.
         let was_sent = self.includes(before);
         for new in after.columns.iter().filter(|_| self.includes(after)) {
             let old = before.columns.iter().find(|old| old.number == new.number);
@@ -102,7 +102,7 @@ impl Selection {
             if let Some((table, column)) = names.find(|former| masker.shows_more(*former, name)) {
                 let why = format!(
                     "a migration turned {table}.{column} into {new_table}.{}, whose masking rule would show its values; \
-                     give both the same rule with --mask, or accept the new rule with `reeve cdc resnapshot`",
+                     give both names the same rule with --mask, or accept the new rule with `reeve cdc resnapshot`",
                     new.name
                 );
                 return Err(Error::permanent("MASK_RULES", why));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_lists_the_first_few_tables_and_omits_problems_from_before_an_edit() {
+    fn the_error_lists_only_the_first_few_new_problems() {
         let error = named(1..=7).check(&[], None).unwrap_err().to_string();
         assert!(error.contains("public.t5 (there is no such table), and 2 more;"), "{error}");
         let error = named(1..=7).check(&[], Some(&named(1..=6))).unwrap_err();

@@ -125,7 +125,7 @@ pub async fn release(server: &Server, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The end of the WAL that this primary has flushed.
+/// The LSN up to which this primary has flushed its WAL.
 pub async fn flushed_lsn(server: &Server) -> Result<u64, Error> {
     let query = sqlx::query_scalar("SELECT (pg_current_wal_flush_lsn() - '0/0')::bigint");
     let lsn: i64 = query.fetch_one(server).await?;

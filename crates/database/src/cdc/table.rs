@@ -49,7 +49,7 @@ pub struct Column {
     pub is_filled: bool,
 }
 
-/// A change to one table's schema: one statement that an event trigger reported, or the difference between two polls.
+/// A change to one table's schema. Either an event trigger reported the change, or two polls of the catalogs differed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SchemaChange {
     pub before: Option<Table>,
@@ -67,7 +67,7 @@ pub(super) struct SchemaChange {
     pub former_names: Vec<(u16, String, String)>,
 }
 
-/// The tables that hold rows, sorted by ID.
+/// Describes the tables that can store rows, sorted by ID.
 pub(super) async fn describe(session: &mut PgConnection) -> Result<Vec<Table>, Error> {
     describe_where(session, "true").await
 }

@@ -1,6 +1,7 @@
-//! Builds the SQL that freezes a database while a move copies it. A freeze prevents most changes, and detects the rest.
+//! Builds the SQL that freezes a tenant's database while the tenant is being moved to another server. A freeze
+//! prevents most changes, and detects the rest.
 //!
-//! Triggers refuse DDL and changes of rows. No trigger fires for `nextval`, `setval` or
+//! Triggers reject DDL and row changes. However, no trigger fires for `nextval`, `setval` or
 //! `EXPLAIN ANALYZE CREATE TABLE … AS`. The freeze therefore records the sequences' values and the list of relations,
 //! and the move later checks that they have not changed.
 
@@ -11,8 +12,8 @@ use crate::error::Error;
 use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 
-/// The comment on a frozen login's role. The isolation check accepts `default_transaction_read_only` on a role that
-/// has this comment.
+/// The comment that marks a login role as frozen. If a role has this comment, the isolation check does not report the
+/// role's `default_transaction_read_only` setting.
 pub const FROZEN: &str = "reeve: read-only for a move";
 
 /// The prefix of the freeze's objects in the agent's schema.
@@ -33,10 +34,13 @@ const ALLOW_SEQUENCES: &str = "DO $reeve$ BEGIN
 END $reeve$";
 
 const IS_OF_0_2: &str = "SELECT to_regproc('pg_catalog.reeve_refuse_write') IS NOT NULL";
-/// When release 0.2 froze a database, it listed the relations in a comment. This statement removes each relation that
-/// is not on that list from the new freeze's record, so that the move detects the relation as created during the
-/// freeze. The sequences' current values stay in the record. They still match the move's dump, because release 0.2
-/// blocked sequence changes.
+/// Carries the list of relations over from a freeze that release 0.2 installed.
+///
+/// Release 0.2 stored that list in a comment on a function. A relation that is missing from the list was created
+/// during the freeze. This statement deletes such relations from `freeze_recorded`, so that [`CHANGES`] reports them.
+///
+/// The recorded sequence values are kept. They still match the move's dump, because release 0.2 blocked sequence
+/// changes.
 const KEEP_LIST_OF_0_2: &str = "DELETE FROM _reeve_agent.freeze_recorded WHERE sequence_value IS NULL \
     AND id <> ALL (coalesce(obj_description('pg_catalog.reeve_refuse_write'::regproc, 'pg_proc'), '{}')::oid[])";
 const CHANGES: &str = "SELECT format(CASE WHEN sequence_value IS NULL THEN 'a function created %s' \

@@ -35,8 +35,11 @@ const BEGIN: &str = "BEGIN READ WRITE; SET LOCAL statement_timeout = 0; SET LOCA
     CREATE FUNCTION pg_temp.verify_heapam(regclass, boolean, boolean, text, bigint, bigint,
         OUT blkno bigint, OUT offnum integer, OUT attnum integer, OUT msg text) RETURNS SETOF record
         AS '$libdir/amcheck', 'verify_heapam' LANGUAGE C";
-/// Returns a row for each table and each valid B-tree index. The columns are: the OID, whether the relation is an
-/// index, whether that index is compared with its table, and how many bytes the check reads.
+/// Returns a row for each table and each valid B-tree index. The columns are:
+/// 1. the OID
+/// 2. whether the relation is an index
+/// 3. whether to compare the index with its table
+/// 4. the number of bytes that the check will read
 const TARGETS: &str = "
     SELECT c.oid::bigint, c.relkind = 'i', plain, coalesce(pg_relation_size(c.oid), 0)
         + CASE WHEN plain THEN coalesce(pg_relation_size(i.indrelid), 0) ELSE 0 END
@@ -51,7 +54,7 @@ const CHECK_INDEX: &str = "SELECT false FROM pg_temp.bt_index_check($1::oid::reg
 /// crash on a damaged pointer.
 const CHECK_TABLE: &str =
     "SELECT count(*) > 0 FROM pg_temp.verify_heapam($1::oid::regclass, true, false, 'none', $2, $3)";
-/// Cancels the statement of session `$1` if any other session waits for it.
+/// Cancels the statement of session `$1` if that session blocks any other session.
 const GIVE_WAY: &str = "SELECT pg_cancel_backend($1) \
     WHERE EXISTS (SELECT FROM pg_locks WHERE NOT granted AND $1 = ANY (pg_blocking_pids(pid)))";
 

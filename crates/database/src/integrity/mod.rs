@@ -14,8 +14,8 @@ pub const PAGE_BYTES: usize = 8192;
 
 /// Lists the relations that have files. A TOAST table is listed under its parent table's name.
 ///
-/// The filter and the result share one call of `pg_relation_filepath`. With two calls, a relation that is dropped
-/// during the query could pass the filter and then have a NULL path.
+/// The query calls `pg_relation_filepath` only once per relation. If `WHERE` and `SELECT` each called it, a relation
+/// that is dropped between the two calls would be returned with a NULL path.
 const RELATIONS: &str = "
     SELECT c.oid::bigint, path, c.relpersistence = 'p',
         format('%s %s', CASE c.relkind WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' ELSE 'table' END,

@@ -14,10 +14,12 @@ use crate::server::{Server, Statement};
 /// Lists the objects that could break the rule. `$1` is the list of allowed extensions, `$2` is the name prefix of the
 /// streams' publications, and `$3` is true if the server is shared. Objects with an OID below 16384 are built in.
 ///
-/// On a shared server, the hosting provider's objects are skipped. An object belongs to the provider if the admin
-/// account cannot change it. An object that is older than the database came from `template0`, so it also belongs to
-/// the provider. However, an extension that is newer than the database is always checked, because some providers make
-/// themselves the owner of every extension, even one that a tenant created.
+/// On a shared server, the query skips the hosting provider's objects. These are:
+/// - objects that the admin account cannot change;
+/// - objects that are older than the database, which were copied from `template0`.
+///
+/// An extension that is newer than the database is never skipped. Some providers make themselves the owner of every
+/// extension, even if a tenant created the extension.
 const CHECK_QUERY: &str = "
     SELECT what FROM (
     SELECT format('extension %s', extname), extowner, oid FROM pg_extension WHERE extname <> ALL ($1)

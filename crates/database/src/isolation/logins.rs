@@ -40,9 +40,10 @@ struct Role {
     sum: String,
 }
 
-/// Compares the tenants' roles with `wanted`, which maps each login to the expected checksum of its verifier. If an
-/// operation changes a tenant's passwords after the caller has read `wanted`, the caller must discard that tenant's
-/// findings.
+/// Compares the tenants' roles with `wanted`, which maps each login to the expected checksum of its password verifier.
+///
+/// An operation may change a tenant's passwords after the caller has built `wanted`. In that case, the caller must
+/// discard the findings for that tenant.
 pub async fn check(
     server: &Server,
     wanted: &BTreeMap<String, String>,

@@ -32,7 +32,7 @@ pub struct AllowedObjects {
 }
 
 impl AllowedObjects {
-    /// Whether an allowed role or database has the same name as one of this tenant's roles or as its database.
+    /// Whether these lists contain the name of the tenant's database, or the name of any of the tenant's roles.
     pub fn names(&self, tenant: &TenantId) -> bool {
         let mut roles = RoleSuffix::ALL.iter().map(|ending| Ident::role(tenant, *ending));
         let its_own = Ident::of(tenant);
@@ -84,8 +84,9 @@ impl CheckTarget<'_> {
     }
 }
 
-/// The statistics of shared catalogs are often out of date, so the planner may assume that the catalogs are empty. It
-/// then chooses a nested loop that scans all roles for each membership. That takes seconds with a thousand tenants.
+/// Prevents a slow query plan. The statistics of shared catalogs are often out of date, so the planner may assume that
+/// the catalogs are empty. It would then choose a nested loop that scans all roles for each membership. With a
+/// thousand tenants, that plan takes seconds.
 const AVOID_NESTED_LOOPS: &str = "SET enable_nestloop = off; SET jit = off";
 
 /// Opens a new session for the checks. An older session may still show a setting's former value. The checks would then

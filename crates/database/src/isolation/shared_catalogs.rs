@@ -235,8 +235,8 @@ const CHECK_QUERIES: [(Rule, &str); 11] = [
     ),
 ];
 
-/// Unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one tenant
-/// to check, or NULL for all. `$5`: the canary database.
+/// Lists unknown roles and databases. `$1`: allowed roles. `$2`: allowed databases. `$3`: known tenants. `$4`: the one
+/// tenant to check, or NULL for all. `$5`: the canary database.
 const UNKNOWN: &str = concat!(
     "SELECT tenant, kind, name FROM (
         SELECT ",
@@ -253,8 +253,10 @@ const UNKNOWN: &str = concat!(
      WHERE (tenant IS NULL OR tenant <> ALL ($3)) AND ($4::text IS NULL OR tenant IS NULL OR tenant = $4)"
 );
 
-/// Fills in a query's placeholders. The admin account may be a member of the roles that it created, so such a
-/// membership is not a finding. A role that is a member of the admin account is still reported.
+/// Fills in a query's placeholders.
+///
+/// `{unless_joined}` skips the admin account's own memberships, because the account may be a member of the roles that
+/// it created. Membership in the opposite direction is still reported: no role may be a member of the admin account.
 fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     let unless_joined = match server.capabilities().has(Capability::ActAsAnyRole) {
         true => "",
@@ -277,9 +279,11 @@ fn fill(server: &Server, sql: &str) -> sqlx::AssertSqlSafe<String> {
     server.fill(&streams::fill_subjects(&sql))
 }
 
-/// The queries to run on this server. A shared server runs the queries in `shared_server`. From this module, it runs
-/// only the queries that check a tenant's own roles and database. Those queries then cover only this cluster's
-/// tenants.
+/// The queries to run on this server.
+///
+/// For a shared server, the list has the queries of the `shared_server` module, and some of this module's queries: the
+/// ones that check a tenant's own roles and database. On a shared server, [`fill`] limits this module's queries to
+/// this cluster's tenants.
 fn queries(server: &Server) -> Vec<(Rule, &'static str)> {
     if !server.is_shared() {
         return CHECK_QUERIES.into();

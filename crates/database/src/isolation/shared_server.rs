@@ -1,8 +1,9 @@
 //! The isolation queries for a shared server, where most roles and databases do not belong to Reeve.
 //!
-//! The queries find privileges that this cluster's tenants should not have. They also find privileges that let a
-//! foreign role, other than an administrator, into a tenant's database. A role or database is foreign if this cluster
-//! did not create it, even if it has a tenant's name.
+//! A role or database is foreign if this Reeve cluster did not create it, even if it has a tenant's name.
+//!
+//! The queries find privileges that this cluster's tenants should not have. They also find foreign roles that can
+//! access a tenant's database. Administrators are not reported.
 
 use reeve_domain::tenant::isolation::{ObservedFinding, Rule};
 use sqlx::PgConnection;
@@ -66,8 +67,8 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
     (
         Rule::Membership,
         check_query!(
-            // Only direct memberships are checked. Any chain of memberships that crosses a tenant's boundary includes a
-            // direct membership that crosses it.
+            // Checking direct memberships is enough. If a chain of memberships leads into or out of a tenant's roles,
+            // then one direct membership in the chain does too.
             "SELECT coalesce(g.tenant, m.tenant), format('role %s: member of %s', m.name, g.name)
              FROM pg_auth_members c JOIN roles m ON m.oid = c.member JOIN roles g ON g.oid = c.roleid
              WHERE CASE
@@ -146,7 +147,7 @@ pub(super) const CHECK_QUERIES: [(Rule, &str); 6] = [
 const ADMINISTRATORS: &str =
     concat!("SELECT rolname::text FROM pg_roles WHERE oid NOT IN {our_roles} AND ", is_administrator!());
 
-/// `$1`: the databases to leave out.
+/// Lists the foreign databases to which `PUBLIC` can connect, except the databases in `$1`.
 const OPEN_DATABASES: &str = "SELECT datname::text, quote_ident(datname) FROM pg_database \
     WHERE datallowconn AND oid NOT IN {our_databases} AND datname <> ALL ($1) \
     AND has_database_privilege('public', oid, 'CONNECT') ORDER BY 1 LIMIT 2000";

@@ -1,8 +1,8 @@
 //! Recognises the slots and other objects that belong to a registered change stream or to a move, so that the
 //! isolation rule F13 does not report them.
 //!
-//! A move's objects are accepted by name: only the admin account can create them, and the agent removes them when the
-//! move ends.
+//! A move's objects are recognised by their names alone. This is safe because only the admin account can create these
+//! objects, and the agent removes them when the move ends.
 //!
 //! A finding's subject is the text that names the object. The catalog queries build this text. Its format must not
 //! change, because the finding's id is a hash of the subject.
@@ -16,8 +16,8 @@ use crate::cdc::slots::PREFIX;
 use crate::identifiers::tenant_of;
 use crate::online::source;
 
-/// The publications that a tenant's streams share. A tenant cannot imitate them: if a tenant creates a
-/// publication, the finding's subject ends in "is owned by …".
+/// The publications that a tenant's streams share. If a tenant creates a publication with one of these names, it is
+/// still reported. Its subject ends in "is owned by …", and therefore does not match this list.
 const PUBLICATIONS: [&str; 3] = ["reeve_cdc_tables", "reeve_cdc_inserts", "reeve_cdc_updates"];
 /// The streams' event triggers. A tenant cannot create event triggers.
 const EVENT_TRIGGERS: [&str; 4] = ["reeve_cdc_start", "reeve_cdc_end", "reeve_cdc_rewrite", "reeve_cdc_drop"];

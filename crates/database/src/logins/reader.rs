@@ -22,7 +22,7 @@ const HAS_GUARD: &str = "SELECT EXISTS (SELECT FROM pg_event_trigger WHERE evtna
 const RUN_AS_OWNER: &str = "SELECT string_agg(oid::regprocedure::text, ', ' ORDER BY oid::regprocedure::text) FROM pg_proc \
     WHERE oid >= 16384 AND prosecdef AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
     AND has_function_privilege($1::name, oid, 'EXECUTE')";
-/// Whether the role `$1` exists and matches the tenant's group role: either both can connect, or neither can.
+/// Whether the role `$1` exists, and has the `CONNECT` privilege exactly when the tenant's group role has it.
 const FOLLOWS_ADMISSION: &str = "SELECT coalesce(has_database_privilege(to_regrole($1)::oid, current_database(), 'CONNECT') \
     = has_database_privilege(current_database(), current_database(), 'CONNECT'), false)";
 /// The warning for a server on which the admin account cannot fully restrict read-only logins. On such a server, the
@@ -35,7 +35,8 @@ const UNGUARDED: &str = "this server cannot keep a read-only login from creating
 pub enum Readiness {
     /// The logins can be admitted. The string is a warning, and may be empty.
     Ready(String),
-    /// The reader role lacks some privileges. They cannot be granted yet, because a step is changing the database.
+    /// The reader role lacks some privileges. They cannot be granted yet, because an operation is changing the
+    /// database.
     Waiting,
     /// The reader role could change data. The string names the privilege that allows the change.
     CanWrite(String),
@@ -44,8 +45,8 @@ pub enum Readiness {
 /// The statements that create the reader role and grant its missing privileges. `session` is an admin session in the
 /// tenant's database.
 ///
-/// `is_busy` means that an operation is changing the database, so nothing may be granted now. The result is then an
-/// empty list if the role is already usable, and `None` if it is not.
+/// `is_busy` means that an operation is changing the database, so nothing may be granted now. In that case, this
+/// function returns an empty list if the role is already usable, and `None` otherwise.
 pub async fn setup(
     server: &Server,
     session: &mut PgConnection,

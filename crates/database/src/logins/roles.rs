@@ -67,7 +67,8 @@ pub async fn of_tenant(server: &Server, tenant: &TenantId) -> Result<Vec<Ident>,
     Ok(own.map(|role| role.name).collect())
 }
 
-/// A warning about what the admin account cannot enforce for personal logins. Empty if it can enforce everything.
+/// A warning that lists the safeguards for personal logins that the admin account cannot enforce. Empty if the account
+/// can enforce all of them.
 pub fn warning(server: &Server) -> String {
     let mut parts = Vec::new();
     for (needed, what) in [

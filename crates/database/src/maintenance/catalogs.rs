@@ -1,8 +1,8 @@
-//! Runs `VACUUM FREEZE` on the tables in a tenant's database that the tenant does not own. The database's transaction
-//! ID age falls only when these tables are frozen too.
+//! Runs `VACUUM FREEZE` on the system catalogs, the extensions' tables and the agent's tables in a tenant's database.
+//! The tenant does not own these tables, but the database's transaction ID age decreases only if they are frozen too.
 //!
-//! These are the system catalogs, and the tables of extensions and of the agent. The admin account vacuums them. That
-//! is safe because a tenant cannot create indexes on these tables, so the vacuum runs none of the tenant's functions.
+//! The vacuum runs as the admin account, so it must not call a tenant's function. A vacuum could call such a function
+//! only through an index, and a tenant cannot create indexes on these tables.
 
 use std::time::Duration;
 

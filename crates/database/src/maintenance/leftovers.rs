@@ -1,9 +1,9 @@
 //! Drops the index copies that an interrupted concurrent reindex leaves behind.
 //!
-//! Dropping an index waits for every open transaction on its table. The cleanup cannot wait long, because a restore or
-//! a move may be queued after it. The cleanup therefore first marks each copy with a comment, which does not wait for
-//! those transactions. It then tries the drop with a short timeout. Any later reindex drops the marked copies that
-//! remain.
+//! `DROP INDEX` waits for every open transaction on the table. The cleanup cannot wait long, because a restore or a
+//! move may be queued after it. The cleanup therefore first marks each copy with `COMMENT ON INDEX`, which does not
+//! wait for those transactions. It then tries to drop the copy, with a short timeout. If a marked copy remains, the
+//! next reindex drops it.
 
 use std::time::Duration;
 

@@ -187,8 +187,8 @@ impl Maintenance<'_> {
     ) -> Result<(), Error> {
         let before = relation.markers(statements.session, self.job).await?;
         let sql = relation.statement(self.job);
-        // A concurrent reindex waits for older transactions, but blocks nothing while it waits. So give it one long
-        // wait instead of many short ones.
+        // A concurrent reindex waits for older transactions, but blocks nothing while it waits. It can therefore use
+        // one long lock timeout, instead of retrying with a short timeout.
         let wait = match self.is_concurrent_reindex() {
             true => limits.retry_for.max(limits.timeout),
             false => limits.timeout,

@@ -7,8 +7,8 @@ use sqlx::PgConnection;
 
 use crate::error::Error;
 
-/// Finds the table named `$1`. The schema and quotes are optional in the name. An exact match is preferred to a match
-/// of the name in lower case.
+/// Finds the table named `$1`. The name may include a schema and quotes. The query tries the name as given, then
+/// without quotes, and then in lower case.
 const TABLE: &str = "SELECT c.oid::bigint FROM pg_catalog.pg_class c \
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     JOIN (VALUES (1, $1), (2, pg_catalog.replace($1, '\"', '')), (3, pg_catalog.lower($1))) AS typed (rank, name) \

@@ -16,8 +16,8 @@ const WATCH_EVERY: Duration = Duration::from_millis(100);
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const QUERY_CANCELED: &str = "57014";
 
-/// Cancels the statement of process `$1` if it has blocked a client for `$2` milliseconds. A blocked autovacuum does
-/// not count.
+/// Cancels the statement of process `$1` if it has blocked a client for `$2` milliseconds. Blocking autovacuum does
+/// not cause a cancellation.
 const GIVE_WAY: &str = "SELECT pg_cancel_backend(own.pid) FROM pg_stat_activity own \
     WHERE own.pid = $1 AND own.application_name = 'reeve-migrate' AND EXISTS (SELECT FROM pg_stat_activity other \
         WHERE CASE WHEN other.datid = own.datid AND other.backend_type = 'client backend' AND other.wait_event_type = 'Lock' \
@@ -118,7 +118,7 @@ fn waiting(relation: &str, blocker: Option<&String>) -> String {
     format!("{relation}: waiting for {}", blocker.map_or("a lock", String::as_str))
 }
 
-/// The oldest transaction for which process `pid` is waiting.
+/// Describes the process that blocks process `pid`. If there are several, picks the one with the oldest transaction.
 async fn blocker_of(server: &Server, pid: i32) -> Result<Option<String>, Error> {
     let query = format!(
         "SELECT {PROCESS} FROM pg_stat_activity own JOIN pg_stat_activity other \

@@ -173,8 +173,8 @@ impl Masker {
             match rule_of(column) {
                 Some(Rule::Keep | Rule::Hash | Rule::Fake(Fake::Email | Fake::Phone)) => {}
                 Some(Rule::Shift { by, .. }) if by.as_ref().is_none_or(|by| by != column && columns.contains(by)) => {}
-                // The key's other columns usually keep the rows distinct. An example is a key that consists of an id
-                // and the date by which the table is partitioned.
+                // The shift could make two dates equal, but the key's other columns usually keep the rows distinct.
+                // For example, a partitioned table often has a key of an id and a date.
                 Some(Rule::Shift { .. }) if columns.len() > 1 => drop(checked.unchecked.insert(label)),
                 Some(_) => checked.problems.unfit.push(format!(
                     "{label}: it is in a unique key, and its rule can give two rows the same value; use hash, a fake \
@@ -251,7 +251,7 @@ fn keeps_joining(key: &ForeignKey, own: &Rule, other: &Rule) -> bool {
 }
 
 /// Raises the value in a dump's `setval` statement, so that the sequence continues above every hashed id. New ids then
-/// cannot collide with masked ids.
+/// cannot collide with hashed ids.
 pub(crate) fn raise_sequence(statement: &str, highest: i64) -> Option<String> {
     let (name, value) = statement.rsplit_once(", ")?.0.rsplit_once(", ")?;
     let value: u64 = value.parse().ok()?;

@@ -6,13 +6,13 @@ use std::fmt::Write;
 /// The Gregorian calendar repeats every 400 years. So a year outside `jiff`'s range can be mapped to an equivalent one
 /// inside it.
 const CYCLE_YEARS: i64 = 400;
-/// Applications use these dates to mean "unknown" and "no end". Any date before the first or after the second counts
-/// as a placeholder too.
+/// Placeholder dates, which applications use to mean "unknown" and "no end". Any date outside this range counts as a
+/// placeholder too.
 const PLACEHOLDERS: [&str; 2] = ["1900-01-01", "2099-12-31"];
 
-/// Whether a date is a placeholder. A shift rule with `bounded` leaves placeholders unchanged. Their original value is
-/// easy to guess, so a shifted placeholder would reveal the offset. A shifted placeholder could also fall in a year
-/// that drivers cannot read.
+/// Whether a date is a placeholder. A shift rule with `bounded` leaves placeholders unchanged, for two reasons:
+/// - The original date is easy to guess, so the shifted date would reveal the offset.
+/// - The shifted date could fall in a year that database drivers cannot read.
 pub(super) fn is_placeholder(value: &str) -> bool {
     let date = value.get(..10).unwrap_or_default();
     let has_long_year = value.bytes().take_while(u8::is_ascii_digit).count() > 4;

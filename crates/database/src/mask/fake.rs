@@ -80,8 +80,8 @@ pub(super) fn write(key: &Key, kind: Fake, value: &str, length: Option<usize>, o
         Fake::Email => {
             out.extend(draws.pick(&FIRST_NAMES).chars().map(|c| c.to_ascii_lowercase()));
             out.push('.');
-            // If two real addresses differ only in case, their fakes must also differ in case. Otherwise they would
-            // violate a unique index on a `text` column.
+            // If two real addresses differ only in case, their fakes must also differ in case. Otherwise the two
+            // fakes would be equal, and would violate a unique index on a `text` column.
             let mut cases = (lower != value).then(|| key.draws(b'c', value));
             for _ in 0..EMAIL_LETTERS {
                 let is_upper = cases.as_mut().is_some_and(|cases| cases.below(2) == 1);

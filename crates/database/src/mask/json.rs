@@ -1,7 +1,7 @@
-//! Masks a JSON document with one rule per path. If no path covers a member of an object, both its key and its value
-//! are removed.
+//! Masks a JSON document with one rule per path. An object member that no path covers is removed, including its key.
 //!
-//! This module copies the document's text instead of building a tree, so that a kept number retains all its digits.
+//! This module copies the document's text instead of parsing it into a tree, so that unmasked numbers keep all their
+//! digits.
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,8 @@ const CHINESE: (u32, u32) = (0x4e00, 0xa000);
 const KOREAN: (u32, u32) = (0xac00, 0xd780);
 
 /// Two alphabets of non-ASCII characters. The first contains each lower-case letter that has exactly one upper-case
-/// form. Those upper-case forms are in neither alphabet. The second alphabet contains all remaining characters.
+/// form. An upper-case letter is looked up by its lower-case form, so it is in neither alphabet. The second alphabet
+/// contains all remaining characters.
 static ALPHABETS: LazyLock<[Vec<char>; 2]> = LazyLock::new(|| {
     let all = || (0x80..TABLES_END).filter_map(char::from_u32);
     let letters: Vec<char> = all().filter(|c| upper_of(*c).is_some()).collect();
@@ -86,8 +87,8 @@ impl Key {
         let (low, high) = band(magnitude, number < 0);
         let bits = u64::BITS - (high - low).leading_zeros();
         let (mut offset, mut is_inside) = (magnitude - low, false);
-        // The network permutes a range whose size is a power of two, so repeat it until the result is in the band
-        // (cycle walking).
+        // The Feistel network permutes a range whose size is a power of two, and that range may be larger than the
+        // band. Apply the network again until the result is in the band (cycle walking).
         while !is_inside {
             let (mut left, mut right) = (offset >> (bits / 2), offset & ones(bits / 2));
             for round in (0..ROUNDS).step_by(2) {
@@ -216,8 +217,8 @@ impl Draws {
     }
 }
 
-/// The range within which a magnitude is permuted. Magnitudes from 1 to 9,999 share one range. A larger magnitude
-/// keeps its number of digits, and still fits the same integer types.
+/// The range within which an integer's absolute value is permuted. The values from 1 to 9,999 share one range. For a
+/// larger value, the range contains the numbers that have as many digits and fit the same integer types.
 pub(super) fn band(magnitude: u64, is_negative: bool) -> (u64, u64) {
     let (mut low, mut high) = match magnitude {
         0 => (0, 0),

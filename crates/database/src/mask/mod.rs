@@ -88,8 +88,8 @@ impl Masker {
         }
     }
 
-    /// Whether the second column's rule reveals more of a value than the first column's rule. Each column is given as
-    /// `schema.table` and a name.
+    /// Whether the second column's rule reveals more of a value than the first column's rule. Each argument is a pair
+    /// of `schema.table` and a column name.
     pub fn shows_more(&self, (table, column): (&str, &str), (other_table, other): (&str, &str)) -> bool {
         let rule = |table: &str, column: &str| match self.rules.tables.get(table)? {
             TableRule::Columns(rules) => rules.get(column),

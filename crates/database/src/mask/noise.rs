@@ -100,7 +100,7 @@ pub(super) fn write(
         -1 => (-largest, -1),
         _ => (0, 0),
     };
-    // Pick only from the allowed values. Picking from a wider range and clamping would pile results up at the bounds.
+    // Narrow the range before picking a value. Clamping afterwards would make too many results equal to a bound.
     let low = low.max(units - reach).max(min.map_or(low, |(_, min)| min));
     let high = high.min(units + reach).min(max.map_or(high, |(_, max)| max));
     let units = low + key.step(subject, value, high.abs_diff(low) + 1) as i128;

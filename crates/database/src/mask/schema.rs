@@ -163,8 +163,8 @@ impl Schema {
         }
     }
 
-    /// Returns the first table that the tokens name, the columns of that table inside the first parentheses, and the
-    /// position of the closing parenthesis.
+    /// Finds the first `schema.table (…)` in the tokens. Returns the table, the columns listed in the parentheses, and
+    /// the position of the closing parenthesis.
     fn table_with_columns(&self, tokens: &[Token<'_>]) -> Option<(String, Vec<String>, usize)> {
         let dot = tokens.iter().position(|token| token.is("."))?;
         let name =
@@ -190,7 +190,7 @@ impl Schema {
         names.filter(|name| self.attribute(table, name).is_some()).collect()
     }
 
-    /// The columns that a unique key's generated columns are computed from.
+    /// If a unique key includes generated columns, returns the columns from which they are computed.
     pub(super) fn sources_of(&self, key: &UniqueKey) -> Vec<&String> {
         let columns = key.columns.iter().filter_map(|column| self.attribute(&key.table, column));
         columns.flat_map(|known| &known.sources).collect()

@@ -8,9 +8,9 @@
 //! stream polls at each `Relation` message, and the journal decides whether the following rows are sent. If they are
 //! skipped, the whole table is sent again later.
 //!
-//! The only object that polling creates is a publication. A table is added to the publication just before its
-//! snapshot. It is removed if leaving it published could make a statement fail; see `migration`. Nothing here runs a
-//! tenant's code.
+//! The only object that polling creates is a publication. A table is added to the publication just before the stream
+//! takes a snapshot of the table. A table is removed if being published could make a statement on it fail; see
+//! `migration`. Nothing here runs a tenant's code.
 
 mod journal;
 pub mod migration;
@@ -35,7 +35,7 @@ use crate::server::Server;
 use crate::server::capabilities::Capability;
 
 pub(crate) const PUBLICATION: &str = "reeve_cdc_tables";
-/// The prefix of a marker, which is a logical decoding message with a table's ID.
+/// The message prefix of markers. A marker is a logical decoding message that contains the ID of a changed table.
 pub(super) const MARKER: &str = "reeve_cdc";
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
@@ -49,8 +49,8 @@ const DUPLICATE_OBJECT: &str = "42710";
 const UNDEFINED: [&str; 3] = ["42P01", "3F000", "42704"];
 
 const RECORDS: &str = include_str!("records.sql");
-/// Serialises the transactions that read and then write the journal or the publication. The advisory lock's two keys
-/// spell "reev" and "ecdc" in ASCII.
+/// Takes an advisory lock, so that only one transaction at a time changes the journal or the publication. The lock's
+/// two keys spell "reev" and "ecdc" in ASCII.
 const LOCK: &str = "SET LOCAL lock_timeout = '20s'; SELECT pg_advisory_xact_lock(1919247734, 1701012579)";
 const JOURNAL: &str = "SELECT description FROM pg_publication p \
     JOIN pg_description ON (classoid, objoid) = (p.tableoid, p.oid) WHERE pubname = 'reeve_cdc_tables'";
@@ -85,7 +85,7 @@ pub struct Poller<'a> {
     due: Instant,
 }
 
-/// The journal after a poll, and which transactions that poll has seen.
+/// The journal after a poll, and the MVCC snapshot that the poll used.
 struct Poll {
     journal: Journal,
     next_xid: u32,
@@ -96,7 +96,7 @@ struct Poll {
 #[derive(Clone, Copy)]
 enum Note<'a> {
     Nothing,
-    /// See [`Verdict::Unknown`].
+    /// The ID of a table for which the journal returned [`Verdict::Unknown`].
     Unknown(u32),
     Timeline {
         slot: &'a str,
@@ -234,7 +234,8 @@ pub(super) async fn recorded(session: &mut PgConnection) -> Result<Vec<Table>, E
     Ok(records.into_values().map(|record| record.table).collect())
 }
 
-/// The selected tables that must not be snapshotted yet. Call it in the snapshot's transaction.
+/// Returns the selected tables that must not be snapshotted yet, because they are not published or their record in the
+/// journal is stale. Call this function in the snapshot's transaction.
 pub(super) async fn unfollowed(
     server: &Server,
     session: &mut PgConnection,

@@ -6,7 +6,7 @@
 use reeve_domain::backup::mask::rules::Decimal;
 
 /// The lowest and highest values that the constraints allow, for numbers with `decimals` decimal places. Both bounds
-/// are inclusive. For example, with one decimal place, `> 0.5` gives 0.6.
+/// are inclusive. For example, with one decimal place, the lowest value for `> 0.5` is 0.6.
 pub(super) fn bounds(checks: &[String], column: &str, decimals: i32) -> (Option<Decimal>, Option<Decimal>) {
     let step = 10i64.pow((Decimal::SCALE - decimals).max(0).unsigned_abs());
     let (mut lows, mut highs) = (Vec::new(), Vec::new());

@@ -33,7 +33,7 @@ empty = []
 # Judging by names, the tables below hold no personal data. To keep one, remove its # and delete its section below.
 [keep]
 "#;
-/// Reeve runs some migration tools only as external commands. These are the history tables of those tools.
+/// The history tables of migration tools that Reeve supports only as external commands.
 const OTHER_HISTORIES: [&str; 7] = [
     "alembic_version",
     "ar_internal_metadata",

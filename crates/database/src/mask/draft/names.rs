@@ -24,8 +24,8 @@ const STATUSES: [&str; 24] = [
     "loai", "donvi",
 ];
 const CODE_SYSTEMS: [&str; 9] = ["icd", "loinc", "snomed", "rxnorm", "rxcui", "atc", "cpt", "ndc", "drg"];
-/// A name that contains one of these words and ends in `code` refers to a classification, as in `diagnosis_code`.
-/// Other codes, such as `patient_code`, may identify a person.
+/// If a column's name contains one of these words and ends in `code`, the column holds a code from a standard list. An
+/// example is `diagnosis_code`. Other codes, such as `patient_code`, may identify a person.
 const CLASSIFIED: [&str; 7] = ["diagnosis", "procedure", "drug", "country", "error", "reason", "result"];
 const BIRTH: [&str; 7] = ["birth", "born", "dob", "birthday", "birthdate", "ngaysinh", "namsinh"];
 const SEX: [&str; 3] = ["gender", "sex", "gioitinh"];
@@ -127,8 +127,8 @@ impl Name {
         self.is_birth() || self.has(&SEX)
     }
 
-    /// Whether a column's name suggests personal data. A table with such a column is not a code table. The word `name`
-    /// alone does not count, because code tables have `name` columns too.
+    /// Whether a column's name suggests personal data. The word `name` alone does not count, because lookup tables
+    /// without personal data also have `name` columns.
     pub(super) fn is_personal(&self) -> bool {
         self.describes_a_person()
             || self.is_coordinate()

@@ -1,5 +1,7 @@
-//! Uses a schema's keys to guess which table holds the people and which tables list codes. For every other table, it
-//! also guesses the column that links a row to a person.
+//! Uses a schema's keys to guess three things:
+//! - which table has one row per person, such as `patients`;
+//! - which tables are code tables, that is, lookup tables of codes or statuses;
+//! - for every other table, which column links a row to a person.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,8 @@ struct Link<'a> {
     is_declared: bool,
 }
 
-/// The column that determines how far a table's dates and numbers are shifted.
+/// The `by` column of a table's shift and noise rules. Its value determines how far a row's dates and numbers are
+/// shifted.
 #[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
     pub(super) column: &'a str,
@@ -38,8 +41,7 @@ pub(super) struct Relations<'a> {
     pub(super) person: Option<Place<'a>>,
     /// The table of people, and the tables that refer to it directly or indirectly.
     of_person: BTreeSet<&'a str>,
-    /// The tables that show no sign of personal data. A table is excluded if it refers to a table that shows such a
-    /// sign.
+    /// The tables that seem to hold no personal data, and that refer only to other such tables.
     pub(super) impersonal: BTreeSet<&'a str>,
     pub(super) code_tables: BTreeSet<&'a str>,
 }
@@ -182,8 +184,8 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// Guesses the table of people and its key column. A key scores points for each table that refers to it and has
-    /// date columns. A table whose name or columns suggest people is preferred.
+    /// Guesses the table of people and its key column. A candidate key scores points whenever a table with date
+    /// columns refers to that key. Candidates rank higher if their table's name or columns suggest people.
     fn find_person(&self) -> Option<Place<'a>> {
         let mut scores: BTreeMap<Place, usize> = BTreeMap::new();
         for (table, links) in &self.links {
@@ -213,7 +215,8 @@ impl<'a> Relations<'a> {
             let is_named = name.names_people();
             let signs = 2 * usize::from(self.describes_people(place.0)) + usize::from(is_named);
             let is_person = signs > 0 && score > 0;
-            // Rank staff lower: many rows refer to a few staff members, so shifting per staff member would hide little.
+            // Rank a table of staff lower. A few staff members account for many rows, so those rows would share a few
+            // date offsets, which would hide little.
             let rank = usize::from(is_person) + usize::from(is_person && !name.names_staff());
             ((rank, score * (1 + signs), signs), place)
         });

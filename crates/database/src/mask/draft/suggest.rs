@@ -65,8 +65,8 @@ pub(super) fn suggest<'a>(
 }
 
 impl Facts<'_> {
-    /// Whether the column holds a code, judging by its constraints or its name. The name is ignored if the column is
-    /// unique by itself, because its value then identifies a row.
+    /// Whether the column holds a code or a status, judging by its constraints or its name. The name is ignored if the
+    /// column alone is a unique key, because its value then identifies a row.
     fn is_code(&self) -> bool {
         let is_listed = constraints::lists_values(&self.attribute.checks, &self.attribute.column.name);
         is_listed || (self.name.is_code() && self.keys.iter().all(|key| key.columns.len() > 1))

@@ -75,7 +75,7 @@ fn the_table_of_people_is_found_from_foreign_keys_alone() {
 }
 
 #[test]
-fn dates_shift_by_customer_rather_than_staff_and_personal_numbers_are_masked() {
+fn the_draft_treats_customers_rather_than_staff_as_the_people() {
     let draft = draft_of(&[
         "staff: k integer!",
         "customer: k integer!, dob integer",

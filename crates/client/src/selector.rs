@@ -90,8 +90,8 @@ impl Selector {
     }
 
     pub(crate) fn of(claim: Claim) -> Selector {
-        // This runs for each request. `concat` allocates once, whereas growing a string would contend for an allocator
-        // lock.
+        // This runs for each request, so use `concat`, which allocates only once. Growing a string would reallocate,
+        // and threads would contend for the allocator's lock.
         let key = match &claim {
             Claim::Domain(domain) => [DOMAIN, domain.as_str()].concat(),
             Claim::Slug(slug) => [SLUG, slug.as_str()].concat(),

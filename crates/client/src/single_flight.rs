@@ -33,7 +33,7 @@ impl<K, N> Default for SingleFlight<K, N> {
 }
 
 impl<K: Eq + Hash + Clone, N: Copy + Default> SingleFlight<K, N> {
-    /// Waits for the key's lock. If the wait times out, the error is the latest note that a holder of the lock stored.
+    /// Waits for the key's lock. On a timeout, returns the key's latest note as the error.
     pub(crate) async fn enter(&self, key: K, timeout: Duration) -> Result<FlightGuard<'_, K, N>, N> {
         let lock = {
             let mut lines = self.lines.lock();

@@ -55,8 +55,8 @@ impl Feed {
         self.say(Event::Bookmark(Bookmark { freshness: Some(freshness) }));
     }
 
-    /// Discards all pending farewells, as if the registry had received them. A farewell reports that the process no
-    /// longer holds any credential of a tenant.
+    /// Discards all pending final reports, as if the registry had received them. A final report states that the
+    /// process no longer holds any credential of a tenant.
     pub fn hear_farewells(&self) {
         while self.0.pools.held().farewell().now_or_never().is_some() {}
     }

@@ -80,8 +80,8 @@ impl Tunnel {
         Some(stream)
     }
 
-    /// Sends a message of at most [`FRAME_BYTES_MAX`] bytes. The message is only queued, and may be lost if this end is
-    /// dropped. So after sending your final message, wait for the other end to close the tunnel.
+    /// Queues a message of at most [`FRAME_BYTES_MAX`] bytes. Dropping this `Tunnel` may discard queued messages.
+    /// After your final message, wait for the other end to close the tunnel.
     pub async fn send(&self, message: &[u8]) {
         self.shared.send(MESSAGE, 0, message).await;
     }
@@ -153,8 +153,8 @@ impl Shared {
         Some(theirs)
     }
 
-    /// Copies one stream's data in both directions. Returns when either end has closed the stream and the last bytes
-    /// from that end have been forwarded.
+    /// Copies one stream's data in both directions. When either end closes the stream, forwards that end's remaining
+    /// bytes and returns.
     async fn pump(
         self,
         id: u32,

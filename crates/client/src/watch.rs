@@ -75,8 +75,9 @@ impl Watch {
             if let StreamEnd::Pause(error) = &ended {
                 debug!(%error, "the watch was interrupted and will resume");
             }
-            // Reset the backoff if the stream lasted a long time. Pause even if there was no error. A node ends the
-            // stream with LAGGED when the client is too slow, and repeated LAGGED events must not cause a busy loop.
+            // Always pause before reconnecting, even if there was no error. Otherwise a slow client, which the node
+            // disconnects with LAGGED every time, would reconnect in a busy loop. Reset the backoff if the stream
+            // lasted a long time.
             pause = if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             let lists_again = *self.ready.borrow() && self.cache.watched() == 0;
             tokio::time::sleep(away(&ended, lists_again, pause, rand::random())).await;
@@ -124,8 +125,8 @@ impl Watch {
             if let Some(ended) = self.take(message, now) {
                 return ended;
             }
-            // Do not switch nodes during a listing. The listing may just be waiting in the node's queue, and it would
-            // have to wait again on the next node.
+            // Do not switch nodes while listing all tenants. A node queues such listings, so this node may only be
+            // busy. On another node, the client would have to queue again.
             if now - abreast > STALENESS_MAX && self.cache.watched() > 0 {
                 return self.leave(node, "it has been out of contact with a quorum for too long");
             }
@@ -201,8 +202,8 @@ fn away(ended: &StreamEnd, lists_again: bool, backoff: Duration, chance: f64) ->
     retry_after + most.mul_f64(chance)
 }
 
-/// When the node was last up to date, according to this message. A bookmark reports that time. Any other message shows
-/// that the node is up to date now, because a node without a quorum sends only bookmarks.
+/// Returns the time at which the node was last up to date. A bookmark reports that time. For any other message, the
+/// result is `now`, because a node that has lost its quorum sends only bookmarks.
 fn abreast_at(message: &WatchResponse, now: Instant) -> Option<Instant> {
     match &message.event {
         Some(Event::Bookmark(bookmark)) => Some(vouched(bookmark.freshness.as_ref()?, now)?.1),

@@ -52,7 +52,7 @@ impl Account {
         }
     }
 
-    /// Whether one more pool fits within `max`, once the shares in `closed` are subtracted from `taken`.
+    /// Whether one more pool fits within `max` connections. The shares in `closed` count as already released.
     fn fits(&self, taken: &Arc<AtomicU32>, max: u32, closed: &[Share]) -> bool {
         let is_counted = |share: &&Share| share.counted_in.iter().any(|one| Arc::ptr_eq(one, taken));
         let back: u32 = closed.iter().filter(is_counted).map(|share| share.size).sum();

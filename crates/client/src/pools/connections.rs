@@ -99,8 +99,8 @@ async fn require_primary(session: &mut PgConnection) -> Result<(), sqlx::Error> 
 /// `grace`, even if connections are still in use.
 pub(super) fn abandon(open: OpenPool, grace: Duration) {
     open.gate.close(&open.pool);
-    // Even after the pool is closed, a caller that is already connecting would retry the old address until it times
-    // out. Switch the pool to an address where connecting fails at once.
+    // Closing the pool does not stop a caller that is already connecting. That caller would retry the old address
+    // until its timeout, so switch the pool to an address where connecting fails at once.
     let options = PgConnectOptions::clone(&open.pool.connect_options());
     open.pool.set_connect_options(options.socket(NO_SERVER));
     // Drop the idle connections now. sqlx would close them only after all busy connections have been returned.

@@ -4,11 +4,12 @@
 //! version have closed their connections. This module does no I/O. It only puts acknowledgements on an mpsc channel.
 //!
 //! Code that uses a version holds a lease on it. To bound memory, the tracker forgets tenants that have no lease and
-//! were not used recently. For each such tenant, the process sends a *farewell*: an acknowledgement that it holds no
-//! version of the tenant's credential at all.
+//! were not used recently. For each such tenant, the process sends a final report (`farewell` in the code). The report
+//! tells the registry that the process holds no version of the tenant's credential at all.
 //!
 //! The registry identifies this process by an instance name. If a forgotten tenant is used again, its credential is
-//! fetched under a new instance name. A delayed farewell carries the old name, so it cannot release the new lease.
+//! fetched under a new instance name. A final report that arrives late carries the old name, so the registry does not
+//! apply it to the newly fetched credential.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -43,7 +44,7 @@ struct TrackerState {
     tenants: HashMap<TenantId, TenantVersions>,
     /// How many tenants have been forgotten.
     farewells: u64,
-    /// The latest farewell, which may not have reached the registry yet.
+    /// The latest final report, which may not have reached the registry yet.
     farewell: Option<Acknowledgement>,
     /// How many leases have ended.
     ends: u64,
@@ -125,13 +126,13 @@ impl CredentialTracker {
         self.book.lock().tenants.len() / 2 > self.remembered_max
     }
 
-    /// Waits until too many tenants are tracked, forgets one, and returns its farewell. The caller must have delivered
-    /// the previous farewell.
+    /// Waits until too many tenants are tracked. Then forgets one tenant, and returns the final report for it. The
+    /// caller must have delivered the previous final report.
     pub(crate) async fn farewell(&self) -> Acknowledgement {
         self.when(CredentialTracker::forget_one).await
     }
 
-    /// Waits until no lease is left, forgets all tenants, and returns their farewells.
+    /// Waits until no lease is left, forgets all tenants, and returns their final reports.
     pub(super) async fn take_all(&self) -> Vec<Acknowledgement> {
         self.when(CredentialTracker::take_if_idle).await
     }
@@ -160,7 +161,7 @@ impl CredentialTracker {
         let resting = book.tenants.iter().filter(|(_, versions)| versions.leases.is_empty());
         let tenant = resting.min_by_key(|(_, versions)| versions.ended)?.0.clone();
         let versions = book.tenants.remove(&tenant)?;
-        // No tenant is forgotten while the registry is unreachable, so the map may have grown large.
+        // The map can grow large while the registry is unreachable, because final reports cannot be delivered then.
         book.tenants.shrink_to(remembered + remembered / 2);
         book.farewells += 1;
         book.farewell = Some(self.behind(tenant, &versions));
@@ -178,7 +179,8 @@ impl CredentialTracker {
         Some(all.chain(farewell).collect())
     }
 
-    /// Builds a farewell. It acknowledges the newest known version plus one, which releases every known version.
+    /// Builds a final report. An acknowledgement releases all older versions, so the report acknowledges the newest
+    /// known version plus one.
     fn behind(&self, tenant: TenantId, versions: &TenantVersions) -> Acknowledgement {
         Acknowledgement { tenant, version: versions.newest.2 + 1, instance: self.name(versions.generation) }
     }
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_version_of_an_idle_tenant_is_acknowledged_at_once_only_if_the_tenant_is_tracked() {
+    async fn new_version_is_acknowledged_at_once_for_a_tracked_tenant_without_leases() {
         let (held, mut acks, tenant) = held();
         held.hear(&tenant, v(7));
         assert!(acks.try_recv().is_err(), "an untracked tenant must not be acknowledged");
@@ -307,7 +309,7 @@ mod tests {
         assert_eq!(acks.try_recv(), Ok(ack_of(&d, 6, "p.2")));
         let all = held.take_if_idle().unwrap();
         assert_eq!(all.len(), 3);
-        assert!(all.contains(&ack_of(&b, 6, "p")), "an undelivered farewell was lost");
+        assert!(all.contains(&ack_of(&b, 6, "p")), "an undelivered final report was lost");
     }
 
     #[test]

@@ -19,10 +19,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Cancels the effect of `PGHOSTADDR` and `PGOPTIONS`. If neither is set, the options are returned unchanged.
 pub(super) async fn ignore(mut options: PgConnectOptions) -> Result<PgConnectOptions, Error> {
     if options.get_options().is_some() {
-        // sqlx can append to the `options` startup parameter, but cannot clear it. So append a value whose NUL bytes
-        // end that parameter and add a second, empty `options` parameter. PostgreSQL uses the second parameter and
-        // ignores the first. If PostgreSQL ever used the first parameter, the unknown setting `pgoptions_is_ignored`
-        // would make the login fail.
+        // sqlx can append to the `options` startup parameter, but cannot clear it. The startup message separates
+        // names and values with NUL bytes. Appending `\0options\0` therefore ends the first `options` parameter and
+        // adds a second, empty one. PostgreSQL uses only the second.
+        //
+        // As a safeguard, the first parameter ends with the unknown setting `pgoptions_is_ignored`. If PostgreSQL
+        // ever used that parameter, the login would fail.
         options = options.options([("pgoptions_is_ignored", "\0options\0")]);
     }
     if pins_address() {

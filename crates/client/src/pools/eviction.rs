@@ -1,4 +1,4 @@
-//! Frees connection budget for a new pool by closing other pools.
+//! Makes room for a new pool by closing other pools. Each pool reserves a share of the process's connection budget.
 
 use std::{
     sync::Arc,
@@ -61,8 +61,8 @@ impl Pools {
         self.limits.patience / 10
     }
 
-    /// Evicts pools and takes over their shares of the connection budget. The shares are not returned to the budget in
-    /// between, because a later caller could then take them first.
+    /// Evicts pools and transfers their shares directly to the caller. If the shares went back to the budget first, a
+    /// later caller could take them.
     async fn free_capacity(&self) -> Share {
         let a_while = self.a_while();
         let until = Instant::now() + a_while;
@@ -97,14 +97,14 @@ impl Pools {
         }
     }
 
-    /// Returns a free share or an idle pool to close. If neither is available by the deadline `until`, returns the
-    /// least recently used pool, even if that pool is busy.
+    /// Returns either a free share, or an idle pool that the caller must close. If neither is available by the
+    /// deadline `until`, returns the least recently used pool, even if that pool is busy.
     ///
     /// Callers with a deadline take `eviction_lock`, so only one of them searches at a time. Callers without a
     /// deadline may wait indefinitely for an idle pool, so they do not take the lock.
     async fn find_capacity(&self, until: Option<Instant>, closed: &mut Vec<Share>) -> ShareSource {
-        // A caller that holds shares in `closed` must not wait for the lock, because the lock's holder may be waiting
-        // for those shares.
+        // A caller that already has shares in `closed` skips the lock. The task that holds the lock may be waiting
+        // for those shares, and the two would deadlock.
         let is_in_line = until.is_some() && closed.is_empty();
         let _lock = OptionFuture::from(is_in_line.then(|| self.eviction_lock.lock())).await;
         loop {

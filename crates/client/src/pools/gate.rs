@@ -1,10 +1,13 @@
 //! Pauses the callers of one sqlx pool while a tenant switches to another group. Such a pause is called a *hold*. When
 //! the hold ends, the callers continue on the new server, or on the old server if the tenant did not move.
 //!
-//! sqlx runs one hook before it lends an idle connection, and another after it has opened a new connection. Callers
-//! can wait in these hooks. But sqlx has no hook before it connects, and if the old server refused the login, the
-//! caller would get an error. So a held pool connects to a local listener in this process instead. When the hold ends,
-//! the listener answers "cannot connect now", and sqlx tries again with the pool's current options.
+//! sqlx runs one hook before it hands out an idle connection, and another after it has opened a new connection.
+//! Callers can wait in these hooks.
+//!
+//! sqlx has no hook that runs before it connects. A new connection would go to the old server, which may refuse the
+//! login, and the caller would get an error. So during a hold, the pool connects to a local listener in this process
+//! instead. When the hold ends, the listener answers "cannot connect now", and sqlx tries again with the pool's
+//! current options.
 
 use std::{
     io,

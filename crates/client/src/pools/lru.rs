@@ -17,7 +17,7 @@ pub(super) trait Evictable: Clone {
     fn is_idle(&self) -> bool;
 }
 
-/// The open pools, keyed by target. The least recently used idle pool is evicted first.
+/// The open pools, keyed by tenant, database and access mode. The least recently used idle pool is evicted first.
 pub(super) struct PoolCache<P> {
     pools: HashMap<PoolTarget, Slot<P>>,
     /// Pools with an old credential. These pools are not given to new callers. They stay open for existing callers,
@@ -58,7 +58,7 @@ pub(super) enum PoolLookup<P> {
     Open(P),
     /// No pool has this key; open one and `put` it.
     Missing,
-    /// The requested key has a lower rank than the cached pool's key.
+    /// The requested key is outdated: the cached pool has a newer placement, epoch or credential version.
     Superseded,
     /// The tenant is switching to another group.
     Held,
@@ -145,8 +145,8 @@ impl<P: Evictable> PoolCache<P> {
         taken.map(|(_, slot)| slot.into()).collect()
     }
 
-    /// Removes a tenant's pools whose rank (placement, epoch, credential version) is lower than `rank`. A pool that is
-    /// already draining is kept if only its credential version is lower.
+    /// Removes a tenant's pools that are older than `rank`, which is (placement, epoch, credential version). A
+    /// draining pool is removed only if its placement or epoch is older.
     pub(super) fn take_older(&mut self, tenant: &str, rank: &super::Rank) -> Vec<EvictedPool<P>> {
         let old = |slot: &Slot<P>| slot.key.target.tenant == tenant && slot.key.rank < *rank;
         let elsewhere = |slot: &mut Slot<P>| old(slot) && !super::precedes(&slot.key, *rank);

@@ -152,12 +152,12 @@ pub(crate) struct PoolSizes {
     pub(crate) in_use: usize,
 }
 
-/// A pool with an old credential stays open for the acquire timeout plus this margin, so that callers that already
-/// have the pool do not fail. The pool is evicted earlier only if it is idle and no other pool can be evicted.
+/// A draining pool stays open for the acquire timeout plus this margin. It is evicted earlier only if it is idle and
+/// no other pool is idle.
 const HANDOVER: Duration = Duration::from_secs(1);
 
-/// A `Fleet` tracks the credentials of up to `pools_max * REMEMBERED_A_POOL` tenants. It tracks more tenants than it
-/// has pools, because forgetting a tenant requires an acknowledgement, which costs one write in the registry.
+/// A `Fleet` tracks the credentials of up to `pools_max * REMEMBERED_A_POOL` tenants. Each tenant that the `Fleet`
+/// stops tracking must be reported to the registry, which costs one write. A generous limit keeps these writes rare.
 const REMEMBERED_A_POOL: usize = 8;
 
 /// All pools of one `Fleet`.
@@ -173,8 +173,8 @@ pub(crate) struct Pools {
     closing: CancellationToken,
     /// Held while a caller searches for a pool to evict.
     eviction_lock: tokio::sync::Mutex<()>,
-    /// The root certificates that this service trusts. Empty until a CA rotation changes them. They are used in
-    /// addition to a resolution's roots, because the resolution may predate the rotation.
+    /// The service's trusted root certificates after a CA rotation, and empty before the first rotation. Pools trust
+    /// these roots in addition to the roots in a resolution, because the resolution may predate the rotation.
     roots_pem: parking_lot::Mutex<String>,
 }
 
@@ -278,8 +278,7 @@ impl Pools {
         let lease = lease.ok_or_else(|| superseded(key))?;
         let credential = unseal().await.inspect_err(|_| flight.note(WaitReason::Credential))?;
         let options = environment::ignore(self.options(resolution, key, credential)?).await?;
-        // Close the tenant's outdated pools. If the `Fleet` runs without a watch, this is the first place where the
-        // pools see that the resolution has changed.
+        // Close the tenant's outdated pools. The watch normally does this, but the `Fleet` may run without a watch.
         self.leave(&resolution.tenant, key.rank);
         let share = Arc::new(self.share(|| flight.note(WaitReason::Room)).await?);
         let (abandoned, gate) = (CancellationToken::new(), Arc::default());
@@ -301,8 +300,8 @@ impl Pools {
         Ok(Some(pool))
     }
 
-    /// Caches a new pool. Fails and drops the pool if, while the pool was being opened, the tenant changed or the
-    /// `Fleet` was closed.
+    /// Caches a new pool. The tenant may have changed, or the `Fleet` may have been closed, while the pool was being
+    /// opened. In that case, this function drops the pool and fails.
     fn put(&self, key: &PoolKey, open: OpenPool) -> Result<(), Error> {
         let retired = {
             let mut pool_cache = self.account.pool_cache.lock();

@@ -21,8 +21,8 @@ const IN_FAILED_TRANSACTION: &str = "25P02";
 
 /// Resets a session to its initial state. Returns false if the reset fails. The session must then not be reused.
 ///
-/// This function runs in sqlx's `after_release` hook, and never returns an error. If that hook returned an error, sqlx
-/// would shut down TLS and wait for a reply that the server never sends.
+/// This function runs in sqlx's `after_release` hook, which must not return an error. After an error, sqlx would shut
+/// down TLS and wait for a reply that the server never sends.
 pub(super) async fn reset(session: &mut PgConnection) -> bool {
     match clean(session).await {
         Ok(()) => true,

@@ -1,9 +1,11 @@
 //! Tracks which standbys are reachable, so that reads do not wait for a standby that is down.
 //!
 //! A request for a read pool tries each standby, and then the primary. A standby is used if it accepts TCP
-//! connections, which is checked at most once a second. A new pool must also log in to the standby once before the
-//! pool is returned to a caller. If the login fails, the standby is skipped for a while. Logins fail while a standby
-//! is starting, and while it has not yet replayed the creation of the tenant's database or credential.
+//! connections. This is checked at most once a second.
+//!
+//! Before a new pool is returned to a caller, the pool must also log in to the standby once. If the login fails, the
+//! standby is skipped for a while. A login fails if the standby is still starting, or has not yet replayed the
+//! creation of the tenant's database or credential.
 
 use std::{
     collections::HashMap,

@@ -63,8 +63,8 @@ impl Pools {
         pools.iter().any(|open| open.gate.was_held(since))
     }
 
-    /// Ends a hold when a direct lookup shows that the tenant is serving again, without waiting for the watch to
-    /// report the change.
+    /// Ends the tenant's hold. Call this when a lookup shows that the tenant is serving again, which can happen before
+    /// the registry's watch stream reports the change.
     pub(crate) fn end_hold(&self, serving: &Resolution) {
         let held_at = self.account.pool_cache.lock().held_at(serving.tenant.as_str());
         if held_at.is_some() {

@@ -49,7 +49,7 @@ fn within(limits: Limits, budget: Arc<Budget>) -> Pools {
     Pools::new(limits, budget, "test".into(), tokio::sync::mpsc::unbounded_channel().0)
 }
 
-/// Another fleet of the same process.
+/// Creates the pools of a second `Fleet` value in the same process. They share the connection budget with `pools`.
 fn beside(pools: &Pools, connections_max: u32, connections_per_pool_max: u32) -> Pools {
     let limits = Limits { connections_max, connections_per_pool_max, ..Limits::default() };
     within(limits, pools.budget.clone())
@@ -151,8 +151,8 @@ async fn evicted_pool_is_closed_without_draining() {
     assert_eq!((pools.tally().evicted(), pools.tally().superseded()), (1, 0));
 }
 
-/// The callers' timeouts run at the same time. Otherwise, each caller would make its own attempt after the previous
-/// caller had failed.
+/// Each caller's timeout must start when the caller joins the queue. Otherwise, all 20 callers would try to open the
+/// pool, one after another.
 #[tokio::test]
 async fn callers_waiting_for_a_pool_that_cannot_open_fail_together() {
     let (pools, tenant) = (pools(10, 100), resolution(1, 1));
@@ -178,7 +178,7 @@ async fn queued_callers_get_an_exhausted_error_when_the_budget_is_used_up() {
 }
 
 #[tokio::test]
-async fn error_of_a_queued_caller_reflects_what_the_first_caller_is_waiting_for() {
+async fn queued_caller_times_out_with_an_error_that_names_the_cause_of_the_delay() {
     let (pools, tenant) = (pools(10, 4), resolution(1, 1));
     let all = pools.share(|| ()).await.unwrap();
     // Each `ahead` future is polled only once, so it stays stuck in front of the next caller.
@@ -340,7 +340,7 @@ async fn two_callers_with_half_a_share_each_do_not_deadlock() {
 }
 
 #[tokio::test]
-async fn each_fleet_stays_within_its_own_limit_and_an_unused_fleet_does_not_raise_the_process_limit() {
+async fn each_fleet_stays_within_its_own_limit_and_the_process_limit() {
     let large = beside(&pools(10, 8), 12, 4);
     let (small, _without_pools) = (beside(&large, 4, 4), beside(&large, 100, 4));
     let oldest = get(&large, &resolution(1, 1)).await.unwrap();
@@ -354,7 +354,7 @@ async fn each_fleet_stays_within_its_own_limit_and_an_unused_fleet_does_not_rais
 }
 
 #[tokio::test]
-async fn pool_superseded_while_opening_is_not_returned() {
+async fn pool_is_not_returned_if_it_becomes_outdated_while_it_opens() {
     let pools = pools(10, 100);
     let tenant = resolution(1, 1);
     let unseal = || async {

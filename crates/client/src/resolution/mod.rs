@@ -131,7 +131,8 @@ impl Resolution {
         self.state == State::Active && self.home.write.is_some()
     }
 
-    /// Whether the tenant is active, but waits for its group to elect a primary or for a switch to another group.
+    /// Whether the tenant is active but temporarily has no primary, because of an election or a switch to another
+    /// group.
     pub(crate) fn is_changing_primary(&self) -> bool {
         self.state == State::Active && self.home.changing_primary
     }

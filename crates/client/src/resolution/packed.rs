@@ -1,4 +1,5 @@
-//! Packs a tenant's slug, role, database and claims into one block of memory.
+//! Packs a tenant's slug, role, database and claims into one block of memory. A claim is a name that identifies the
+//! tenant. Its key is a letter for the kind of claim, such as `S` for slug or `D` for domain, followed by the name.
 //!
 //! ```text
 //! t_0123456789ab_aScho-ray⏎Dcho-ray.example⏎
@@ -31,8 +32,7 @@ pub(crate) enum PackedStrings {
     Elsewhere {
         text: Box<str>,
         marks: Offsets<u16>,
-        /// Only this variant has settings. The variant is smaller than `Inline`, so this field does not enlarge the
-        /// enum.
+        /// A tenant with settings always uses this variant, which has room for the field without enlarging the enum.
         settings: Option<Arc<Settings>>,
     },
 }

@@ -31,8 +31,8 @@ pub(crate) fn agree(
             }
             (Ok(_), Some(_)) => {}
             (Ok(tenant), None) => found = Some((kind, tenant)),
-            // If several lookups return errors, prefer an error that leaves the answer open, such as a timeout, to a
-            // definite "not found" or "not serving".
+            // Only one error is reported. An inconclusive error, such as a timeout, takes priority over a definite
+            // "not found" or "not serving".
             (Err(error), _) => match &failed {
                 Some((_, held)) if is_known(&error) || !is_known(held) => {}
                 _ => failed = Some((kind, error)),

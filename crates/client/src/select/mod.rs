@@ -35,8 +35,10 @@ use crate::{Refused, Selector};
 /// # let _ = by_name;
 /// ```
 /// `a.or(b)` requires at least one of the two selectors. `a.and(b)` requires both. `a.beside(b)` requires `a`, and
-/// checks `b` only if the request contains it. Do not use `or` if the token must authenticate the request. With `or`,
-/// a request that has no token is accepted as long as it has the other selector.
+/// checks `b` only if the request contains it.
+///
+/// If every request must be authenticated by a token, do not combine the token selector with `or`. A request without a
+/// token would be accepted as long as it had the other selector.
 ///
 /// If a request contains several of the configured selectors, they must all resolve to the same tenant. Selectors that
 /// are not configured are ignored.

@@ -32,7 +32,7 @@ pub struct Verified {
 
 impl std::fmt::Debug for Verified {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The claims are omitted, because they hold people's names.
+        // The claims are omitted, because they may contain people's names.
         f.debug_struct("Verified").finish_non_exhaustive()
     }
 }

@@ -46,8 +46,8 @@ fn collect_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
     match value {
         Value::String(name) => names.extend([name.as_str()]),
         Value::Array(values) => values.iter().for_each(|value| collect_names(value, names)),
-        // An object of objects, like Keycloak's `{"acme": {"id": "…"}}`, has tenant names as its keys. Any other
-        // object, like `{"id": "…", "name": "…"}`, is ignored.
+        // If all values are objects, as in Keycloak's `{"acme": {"id": "…"}}`, the keys are tenant names. Any other
+        // object, such as `{"id": "…", "name": "…"}`, is ignored.
         Value::Object(map) if map.values().all(Value::is_object) => {
             names.extend(map.keys().map(String::as_str))
         }

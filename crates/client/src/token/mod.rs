@@ -47,7 +47,7 @@ const LEEWAY_S: u64 = 30;
 /// let tokens = Tokens::default().issuer(issuer, jwks)?;
 /// assert_eq!(tokens.verify("no.token.atall").unwrap_err(), InvalidToken::Malformed);
 ///
-/// // A request must come to a tenant's host, with a token of that tenant.
+/// // Require the request's host and its token to name the same tenant.
 /// let select = Select::domain().and(Select::token(tokens.clone()));
 /// // When the issuer rotates its keys, replace them. The layer then uses the new ones.
 /// tokens.replace_keys("https://id.example", jwks)?;
@@ -74,13 +74,13 @@ pub struct Issuer {
 
 /// Which of a token's claims names its tenant.
 ///
-/// The registry stores token subjects as `issuer|value`, without the claim's name. All services must therefore use the
-/// same claim for an issuer. For example, suppose that tenants are registered by `tid`, but one service reads `sub`.
-/// If a user's `sub` happens to equal a tenant's `tid`, that service routes the user to that tenant.
+/// For each issuer, all services must read the same claim. The registry maps `issuer|value` to a tenant, and does not
+/// record which claim the value came from. For example, suppose that tenants are registered by `tid`, but one service
+/// reads `sub`. If a user's `sub` happens to equal a tenant's `tid`, that service routes the user to that tenant.
 ///
-/// The claim may be a string, an array, or an object of objects, such as Keycloak's `organization`. In an object of
-/// objects, the keys are the tenant names. A nested claim is named by its path: `active_organization.id`. A token that
-/// names several tenants is accepted only when the request's domain or header selects one of them.
+/// The claim may be a string or an array. It may also be a map from tenant names to objects, like Keycloak's
+/// `organization`. For a nested claim, give its path, such as `active_organization.id`. A token that names several
+/// tenants is accepted only when the request's domain or header selects one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TenantClaim {

@@ -5,7 +5,7 @@
 //! resolve{tenant source}          covers a tenant lookup, at debug level; `source` is where the result came from
 //! pool{tenant access}             covers a request for a pool, at debug level
 //! ```
-//! Logs name tenants by id. Slugs and domains would identify a hospital, so they are never logged.
+//! Logs name tenants by id. Slugs and domains would reveal the customer's name, so they are never logged.
 
 #[cfg(not(feature = "tracing"))]
 mod off;

@@ -57,7 +57,7 @@ async fn visits(clinic: &Clinic, hospital: &str) -> Result<Vec<String>> {
     Ok(numbers)
 }
 
-/// Creates a tenant with a domain claim and a token subject claim.
+/// Creates a tenant that can be selected by its domain or by a token from `ISSUER`.
 async fn onboard(fleet: &Fleet, hospital: &str) -> Result<()> {
     let mut order = tenants::order(hospital, &host(hospital), "vn", "ehr");
     order.claims.push(Claim { kind: claim::Kind::Subject.into(), key: format!("{ISSUER}|{hospital}") });

@@ -50,8 +50,8 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
     server.populate(1, 1).await?;
     let allow_temporary_tables = "GRANT TEMP ON DATABASE d_0 TO PUBLIC";
     server.superuser().await?.execute(allow_temporary_tables).await?;
-    // Commits wait for a standby only after the checkpointer has read `synchronous_standby_names`. A completed
-    // CHECKPOINT shows that the checkpointer is running.
+    // PostgreSQL does not make commits wait for a standby until the checkpointer has started and read
+    // `synchronous_standby_names`. Run a CHECKPOINT to wait for the checkpointer.
     server.superuser().await?.execute("CHECKPOINT").await?;
     let limits = Limits { patience: TIMEOUT, ..Limits::default() };
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
@@ -61,8 +61,8 @@ async fn a_commit_succeeds_only_when_it_is_known_to_be_replicated() -> Result<()
 
     commit(begin(&pool, "SELECT lo_create(4242)").await?, Duration::MAX).await?;
     pool.fetch_one("SELECT FROM pg_largeobject_metadata WHERE oid = 4242").await?;
-    // This process gets its first warning outside `commit`. That must not make `tracing` disable the callsite, or
-    // `commit` would miss later warnings.
+    // Here sqlx logs its first warning, at a time when no `tracing` subscriber is listening. `tracing` must not
+    // disable that log statement for good, or `commit` would miss later warnings.
     commit(begin(&pool, WARN).await?, TIMEOUT).await?;
     commit(begin(&pool, WARN_IN_DEFERRED_TRIGGER).await?, TIMEOUT).await?;
 

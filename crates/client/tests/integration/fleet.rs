@@ -1,5 +1,5 @@
-//! Tests how a fleet resolves tenants from its cache, follows the watch, and falls back to expired entries while the
-//! registry is unreachable.
+//! Tests how the `Fleet` client resolves tenants from its cache and follows the registry's watch stream. Also tests
+//! the fallback to expired entries while the registry is unreachable.
 
 use std::{
     sync::{Arc, Mutex},
@@ -94,7 +94,7 @@ async fn active_tenant_is_served_while_the_registry_is_unreachable() {
 }
 
 #[tokio::test]
-async fn all_callers_are_served_but_only_one_calls_the_registry_while_it_is_unreachable() {
+async fn during_a_registry_outage_all_callers_are_served_and_only_one_probes() {
     let cluster = Cluster::new();
     let (node, down) = sometimes_down(&cluster).await;
     let fleet = fleet(&cluster, &[&node], false);
@@ -214,7 +214,7 @@ async fn node_without_a_quorum_is_avoided() {
         cluster.node(2, table([("Resolve", well)])).await,
     ];
     for _ in 0..8 {
-        // Each fleet starts with a random node.
+        // Each new `Fleet` picks a random node to call first.
         let fleet = fleet(&cluster, &[&nodes[0], &nodes[1]], false);
         let before = nodes[0].calls();
         for _ in 0..4 {
@@ -360,7 +360,7 @@ async fn metrics_count_resolves_until_the_fleet_is_dropped() {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
         let answer = match (*is_down.lock().unwrap(), key.as_str()) {
             (true, _) => Err(Status::unavailable("down")),
-            // This response does not report its staleness, so the fleet reuses it only as a fallback while the node
+            // This response does not report its staleness, so the client reuses it only as a fallback while the node
             // is down.
             (false, "cho-ray") => Ok(one(frame(&answer(State::Active, None)))),
             (false, "lab") => Ok(one(frame(&answer(State::Suspended, Some(Duration::ZERO))))),
@@ -404,7 +404,7 @@ async fn metrics_count_resolves_until_the_fleet_is_dropped() {
     }
     assert!(!shown.iter().any(|line| line.contains("staleness")), "no watch has confirmed the cache");
     drop(fleet);
-    assert_eq!(page(&registry), ["# EOF"], "the metrics registry must not keep the fleet alive");
+    assert_eq!(page(&registry), ["# EOF"], "the Prometheus registry must not keep the Fleet value alive");
 }
 
 #[tokio::test]

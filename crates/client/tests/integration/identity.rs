@@ -89,7 +89,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn one_renewal_keeps_all_processes_that_share_an_identity_working_after_expiry() {
+async fn clients_with_shared_identity_files_renew_once_and_work_after_the_old_certificate_expires() {
     let registry = Registry::new();
     let folder = tempfile::tempdir().unwrap();
     let files = registry.enroll(folder.path());
@@ -104,7 +104,7 @@ async fn one_renewal_keeps_all_processes_that_share_an_identity_working_after_ex
     for fleet in &fleets {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
-    assert_eq!(registry.renewals.load(Ordering::SeqCst), 1, "the two fleets must share one renewal");
+    assert_eq!(registry.renewals.load(Ordering::SeqCst), 1, "the two clients must share one renewal");
     let kept = files.credentials().unwrap();
     assert!(kept.not_after() > first.not_after() && kept.spiffe() == first.spiffe());
     let left: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
@@ -137,7 +137,7 @@ async fn certificate_is_renewed_in_memory_if_the_files_are_not_writable() {
         fleet.api().access().who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
     assert_eq!(files.credentials().unwrap().serial(), first.serial(), "the files must be unchanged");
-    assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "each fleet must renew exactly once");
+    assert_eq!(registry.renewals.load(Ordering::SeqCst), 2, "each client must renew exactly once");
 }
 
 #[test]

@@ -10,7 +10,8 @@ const SOURCE: &str = include_str!("../../src/metrics.rs");
 
 /// Builds a row of the reference page for each metric.
 ///
-/// The staleness gauge is absent until the watch has confirmed the cache, so this first sends a tenant list.
+/// The staleness gauge is exported only after the client has received a full list of tenants, so this function first
+/// sends such a list.
 fn shown() -> BTreeSet<String> {
     let (fleet, feed) = stand::fleet();
     feed.list([stand::hospital(1, 5)], 9);

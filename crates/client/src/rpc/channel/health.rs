@@ -30,7 +30,7 @@ impl Health {
     }
 }
 
-/// The order in which to try the nodes. It starts at the preferred node. Nodes in backoff come last, sorted by their
+/// Returns the order in which to try the nodes, starting with `preferred`. Nodes in backoff come last, sorted by their
 /// remaining backoff.
 pub(crate) fn order(nodes: &[Health], preferred: usize, now: Instant) -> Vec<usize> {
     let mut order: Vec<usize> = (0..nodes.len()).map(|i| (preferred + i) % nodes.len()).collect();

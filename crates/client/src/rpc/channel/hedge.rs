@@ -18,7 +18,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const TIMEOUT_MAX: Duration = Duration::from_millis(500);
 /// Each call adds this much to the hedge budget, so one call in twenty may be hedged.
 const EARNED: f64 = 0.05;
-/// The maximum hedge budget. The budget starts at `SAVED_FIRST`.
+/// The maximum hedge budget. One hedged call costs 1.0, and the budget starts at `SAVED_FIRST`.
 const SAVED_MAX: f64 = 3.0;
 const SAVED_FIRST: f64 = 1.0;
 

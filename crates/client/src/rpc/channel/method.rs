@@ -72,9 +72,8 @@ impl Method {
 fn describe(rpc: &Signature) -> Method {
     let name = rpc.name;
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    // These calls are safe to repeat, although some of them write. A join with the same CSR is idempotent. A second
-    // renewal only issues another certificate. A repeated acknowledgement has no effect, because acknowledged
-    // versions only increase.
+    // These calls are safe to repeat, although some of them write. Joining twice with the same CSR is idempotent.
+    // Renewing twice only issues another certificate. Acknowledging a credential version twice has no effect.
     let harmless = begins(&[
         "Acknowledge",
         "CheckCertificate",
@@ -117,9 +116,10 @@ fn describe(rpc: &Signature) -> Method {
         }
         // The registry considers all tenants to compute the plan.
         false if name == "GetRebalancePlan" => Some(TRANSFER_TIMEOUT),
-        // The registry reads the checkpoint from the store.
+        // The registry has to fetch the signed checkpoint from storage.
         false if name == "GetSignedCheckpoint" => Some(TRANSFER_TIMEOUT),
-        // The registry waits for an agent until the caller's deadline, and the call cannot be repeated.
+        // The registry may wait for an agent until the caller's deadline. An earlier timeout would not help, because
+        // these calls cannot be retried on another node.
         false if begins(&["CreateReadOnlyLogin", "CreateReadWriteLogin"]) => None,
         false if is_read => Some(READ_TIMEOUT),
         false => Some(WRITE_TIMEOUT),

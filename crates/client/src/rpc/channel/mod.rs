@@ -5,8 +5,11 @@
 //!                               ├─► node 2
 //!                               └─► node 3
 //! ```
-//! A `Resolve` call that is slower than usual is also sent to a second node, and the first successful response is used.
 //! If a request is safe to repeat, it is buffered and retried unchanged until it succeeds or its deadline passes.
+//!
+//! A `Resolve` call that is slower than usual is *hedged*: it is also sent to a second node, and the first successful
+//! response is used.
+//!
 //! tonic's balanced channel is not used, because it counts dead endpoints as ready.
 
 mod deadline;
@@ -140,8 +143,8 @@ impl Failover {
         self.nodes.failed(node.0);
     }
 
-    /// Makes the node after `node` the preferred node. Use this when `node` works but its data may be stale. Unlike
-    /// [`Failover::blame`], this does not put `node` in backoff.
+    /// Makes later calls try the next node in the list first. Use this when `node` works but its data may be stale.
+    /// Unlike [`Failover::blame`], this does not put `node` in backoff.
     pub(crate) fn pass_over(&self, node: AnsweredBy) {
         let next = (node.0 + 1) % self.nodes.list.len().max(1);
         self.nodes.preferred.store(next, Ordering::Relaxed);

@@ -15,16 +15,16 @@ use super::ForwardedProposal;
 pub trait AppliedSink: Send + Sync {
     /// Receives a batch of applied changes.
     ///
-    /// This method runs on the consensus thread, so it must not block. As the one exception, it may wait for space in
-    /// the queue of the archive, which is this node's copy of the audit log. See docs/contributing/internals.md.
+    /// This method runs on the consensus thread, so it must not block. There is one exception: it may wait for space
+    /// in the archive's queue. The archive is this node's copy of the audit log. See docs/contributing/internals.md.
     fn applied(&self, batch: &[Arc<Applied>]);
     /// Called after a snapshot has replaced the State. The changes between the old State and the snapshot are never
     /// passed to `applied`.
     fn installed(&self, state: &State);
     /// Makes the changes up to revision `upto` durable. Once the call succeeds, they must survive a power cut.
     fn make_durable(&self, upto: Revision) -> Result<(), NotDurable>;
-    /// Returns the observer of disk and peer latencies. The observer must not hold a `Consensus`. A `Consensus` owns
-    /// the log and the log stores the observer, so the three would form a reference cycle.
+    /// Returns the observer of disk and peer latencies. The observer must not hold a `Consensus`. That would create a
+    /// reference cycle, because a `Consensus` owns the log, and the log owns the observer.
     fn timer(&self) -> LatencyObserver {
         Arc::new(|_, _| {})
     }

@@ -40,7 +40,8 @@ pub fn key(operation: &OperationId, step: u32, attempt: u32, direction: Directio
 
 /// Converts an order for an agent to run a step.
 ///
-/// A step that expires backups can run after its tenant was deleted. The tenant's spec then holds only the id.
+/// The step that removes expired backups can run after the tenant was deleted. The order's `TenantSpec` then holds
+/// only the tenant's id.
 pub fn order(state: &State, from: &Order, operation: &Operation) -> v1::StepOrder {
     let tenant = match state.tenants.get(&operation.tenant) {
         Some(tenant) => wanted_spec(state, tenant, from.wanted.as_ref()),
@@ -189,15 +190,17 @@ pub fn facts(from: &Facts) -> v1::MemberFacts {
     }
 }
 
-/// Reads a member's facts.
+/// Reads a member's facts: the properties that an agent reports about its PostgreSQL server.
 pub fn facts_from_wire(wire: &v1::MemberFacts) -> Result<Facts, BadField> {
     let endpoints = endpoints_from_wire("facts.endpoints", &wire.endpoints)?;
     let external = wire.external.as_ref().map(super::external::from_wire);
     line("facts.postgres_version", &wire.postgres_version, FACT_BYTES_MAX)?;
     line("facts.system_identifier", &wire.system_identifier, FACT_BYTES_MAX)?;
-    // Returning an error would end the agent's session, which is too drastic for a bad schema folder. So drop entries
-    // with an invalid name, and entries beyond `UNUSABLE_MAX`. Dropping them is safe: no tenant can use a folder
-    // whose name is invalid, and a step that needs an unusable folder detects the problem itself.
+    // `unusable_channels` lists the schema folders that the agent cannot use. Drop entries with an invalid name, and
+    // entries beyond `UNUSABLE_MAX`, instead of returning an error that would end the agent's session.
+    //
+    // Dropping an entry is safe. No tenant can use a folder with an invalid name. And if a step needs an unusable
+    // folder, the step detects the problem itself.
     let unusable = wire.unusable_channels.iter().filter_map(|one| {
         let why: String = one.why.chars().take(WHY_CHARS_MAX).collect();
         Some((Name::parse(&one.channel).ok()?, plain(&why)))

@@ -23,8 +23,8 @@ pub(super) fn to_wire(from: &ExternalServer) -> v1::ExternalServer {
     }
 }
 
-/// Reads the facts, and truncates long texts. `server_ca_pem` is left empty, because the registry's handler for the
-/// agent's session reads that field separately and keeps it between heartbeats.
+/// Reads the facts, and truncates long texts. Leaves `server_ca_pem` empty, because the registry reads that field
+/// separately and remembers it from one heartbeat to the next.
 pub(super) fn from_wire(wire: &v1::ExternalServer) -> Result<ExternalServer, BadField> {
     let cut = |text: &str, chars_max: usize| plain(&text.chars().take(chars_max).collect::<String>());
     let capabilities = wire.capabilities.iter().take(CAPABILITIES_MAX);

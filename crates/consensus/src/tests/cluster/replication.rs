@@ -161,8 +161,9 @@ async fn concurrent_removals_leave_at_least_one_node() {
     assert!(roll.len() < 3, "no node was removed: {left:?}");
 }
 
-/// An operator may stop a node once State no longer lists it. If two removals overlapped and both nodes were stopped,
-/// the remaining node could commit neither membership change.
+/// A removal first takes the node out of State, and then changes the Raft membership. An operator may stop the node
+/// between the two steps. If two removals overlapped and both nodes were stopped, the remaining node would lack a
+/// quorum for either membership change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_permit_waits_until_the_previous_removal_has_finished() {
     let cluster = Cluster::of_three(1000).await;
@@ -219,7 +220,8 @@ async fn version_reports_are_accepted_only_from_the_leader() {
         super::PlaintextDialer.channel(hearer, &cluster.address(hearer).to_string()),
     );
     let clock = client.lead(heartbeat(other, 0, 0)).await.unwrap().into_inner().clock_ms;
-    // The real leader's messages overwrite the fake report, so try several times before concluding that it is refused.
+    // The real leader's messages can overwrite the fake report before this test sees it. So send the report several
+    // times before concluding that the node ignores it.
     let mut is_accepted = async |heartbeat: wire::LeadRequest| {
         for _ in 0..20 {
             client.lead(heartbeat.clone()).await.unwrap();

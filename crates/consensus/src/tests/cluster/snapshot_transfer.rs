@@ -159,7 +159,7 @@ impl Fixture {
         sent.map(drop).map_err(|error| error.to_string())
     }
 
-    /// The sizes of the drafts on the receiver's disk.
+    /// The sizes of the drafts (unfinished snapshot files) on the receiver's disk.
     fn drafts(&self) -> Vec<u64> {
         let files = |folder: &Path| {
             let entries = std::fs::read_dir(folder).unwrap();
@@ -367,7 +367,8 @@ async fn writes_do_not_wait_for_snapshots() {
     let has_one = |node: &Consensus| node.raft().metrics().borrow_watched().snapshot.is_some();
     cluster.wait_until(leader, has_one).await;
 
-    // A returning follower needs a snapshot. Enlarge the file, so that the leader never finishes reading it.
+    // Make a follower fall so far behind that it needs a snapshot. Enlarge the snapshot's file before the follower
+    // restarts, so that the leader never finishes reading the file.
     let had = cluster.nodes[&away].consensus.published().applied_index;
     cluster.kill(away).await;
     for n in 0..60 {
@@ -392,8 +393,8 @@ async fn writes_do_not_wait_for_snapshots() {
     assert!(building.snapshots().is_read(), "the leader should still be reading the snapshot");
     newest.set_len(size).unwrap();
 
-    // The leader now considers that snapshot damaged, and sends a new one. The gate blocks the follower while it
-    // installs the new snapshot.
+    // The file shrank during the read, so the leader treats the snapshot as damaged and sends a new snapshot. `gate`
+    // pauses the follower in the middle of installing the new snapshot.
     gate.is_waited_at().await;
     for n in 0..10 {
         assert!(cluster.region(leader, &format!("sent-{n}"), None).await.outcome.is_ok());

@@ -31,13 +31,13 @@ pub(super) enum Event {
         data: Vec<u8>,
         ended: usize,
     },
-    /// Writes to this file that ended before trace line `began` are durable.
+    /// A file was synced. A write to this file is durable if the write ended before trace line `began`.
     SyncFile {
         inode: usize,
         began: usize,
     },
-    /// Earlier name changes (creations, renames and removals) in this directory are durable. The model assumes that
-    /// such changes reach the disk in order.
+    /// A directory was synced, so all earlier name changes in it (creations, renames and removals) are durable. The
+    /// model assumes that name changes reach the disk in order.
     SyncFolder {
         path: PathBuf,
     },
@@ -264,7 +264,8 @@ impl<'a> Disk<'a> {
                 _ => {}
             }
         }
-        // Either all sectors keep the writes up to the same point, or each sector gets its own point.
+        // Choose how many of the unsynced writes survive: either one number for all sectors, or a separate number for
+        // each sector.
         let in_order = chance.random_bool(0.5);
         let upto = chance.random_range(0..=unsynced.len());
         let mut versions: BTreeMap<usize, usize> = BTreeMap::new();

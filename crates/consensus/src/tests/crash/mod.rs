@@ -22,7 +22,8 @@ use disk::{Disk, Event};
 const POINTS: usize = 400;
 const FOLDER: &str = "REEVE_CRASH_FOLDER";
 
-/// Runs the script and prints each acknowledged step. The other tests run this as their traced child process.
+/// Runs the workload in `script.rs`, and prints each acknowledged step. The other tests in this file run this test as
+/// a child process under strace.
 #[tokio::test]
 async fn the_script_passes_verification_without_a_crash() {
     let own = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! The fixed workload that the child process runs on a log and its snapshots. This file also defines which data must
-//! survive a power cut after each step.
+//! The workload of the power-loss tests: a fixed sequence of writes to a Raft log and its snapshots. This file also
+//! defines which data must survive a power cut after each step.
 
 use std::io::Write;
 use std::path::Path;

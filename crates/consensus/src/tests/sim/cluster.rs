@@ -41,9 +41,10 @@ pub struct ClusterSize {
     pub trailing_entries: u64,
 }
 
-/// How far the time stamped on log entries may be ahead of the true time. The fault `ClockJump` stays within this
-/// limit. The fault `ClockFarAhead` sets one node's clock a year ahead, so a larger offset means that the leader
-/// trusted that clock.
+/// How far the timestamp of a log entry may be ahead of the true time.
+///
+/// The fault `ClockJump` stays within this limit, but the fault `ClockFarAhead` sets one node's clock a year ahead. So
+/// a timestamp beyond the limit shows that the leader trusted that one wrong clock.
 const AHEAD_MAX_MS: u64 = 2 * 3_600_000;
 
 /// A handle to the simulated cluster. It is cheap to clone.
@@ -144,7 +145,7 @@ impl SimCluster {
         Some(self.0.nodes.lock().get(&id)?.sim_archive.clone())
     }
 
-    /// Asks each running node which node leads, and returns the answer that has the highest term.
+    /// The leader with the highest term, among the leaders that the running nodes report.
     pub fn leader(&self) -> Option<u64> {
         let believed = self.running().into_iter().filter_map(|id| {
             let now = self.consensus(id)?.leadership().borrow().clone();
@@ -317,7 +318,7 @@ impl SimCluster {
         self.0.locked.store(false, Ordering::Relaxed);
     }
 
-    /// Marks a node as being removed, provided that `least` or more other nodes remain. Returns whether the node was
+    /// Marks a node as being removed, unless that would leave fewer than `least` nodes. Returns whether the node was
     /// marked.
     pub fn may_remove(&self, id: u64, least: usize) -> bool {
         let mut nodes = self.0.nodes.lock();
@@ -376,8 +377,8 @@ fn owner(node: u64, life: u64) -> TaskOwner {
     TaskOwner { node, life, is_disk: false }
 }
 
-/// Watches a node. Reports each term in which the node leads to the oracle, and checks that the node's State never
-/// moves backwards.
+/// Watches a node. Notifies the oracle (the checker of invariants) whenever the node is the leader, and checks that
+/// the node's State never moves backwards.
 async fn watch(consensus: Consensus, oracle: Oracle, life: u64) {
     let mut leadership = consensus.leadership();
     // Also watch the metrics, so that the loop wakes for each log entry. `leadership` does not change that often.

@@ -176,7 +176,7 @@ async fn play(world: SimCluster, kind: Fault) {
             cut(&world, ways.collect(), long).await;
         }
         Bridge => {
-            // Every node can reach the node `bridge`, but no other node.
+            // Cut every link, except the links to and from the node `bridge`.
             let Some(bridge) = any else { return };
             tell(format!("node {bridge} is the only bridge"));
             let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != bridge).collect();
@@ -293,7 +293,7 @@ async fn crash(world: &SimCluster, nodes: Vec<u64>, long: Duration) {
     }
 }
 
-/// Kills the leader while another node is being removed. That node is still a Raft voter, and it may be the only
+/// Kills the leader while a follower is being removed. That follower is still a Raft voter, and it may be the only
 /// follower that received the leader's last entries.
 async fn crash_in_removal(world: &SimCluster) {
     if world.nodes().len() == membership::NODES_MIN {
@@ -314,7 +314,7 @@ async fn crash_in_removal(world: &SimCluster) {
         let slow = others.iter().filter(|node| **node != gone);
         slow.clone().for_each(|node| world.net().slow(leader, *node, 400));
         sleep(Duration::from_millis(drawn(0..400))).await;
-        tell(format!("node {leader} dies; the others must do without it"));
+        tell(format!("node {leader} dies; the other nodes must finish the removal"));
         world.keep_away(leader, true);
         world.crash(leader);
         slow.for_each(|node| world.net().slow(leader, *node, 0));

@@ -7,7 +7,7 @@ use super::environment::executor;
 
 #[derive(Clone, Debug, Hash)]
 pub enum Event {
-    /// A message between two nodes, and what became of it.
+    /// A message between two nodes. `fate` records whether the message arrived, was lost or was refused.
     Message { from: u64, to: u64, call: &'static str, fate: &'static str },
     /// A fault, or a client's request and its result.
     Told(String),

@@ -138,9 +138,10 @@ pub async fn remove(world: &SimCluster, node: Option<u64>) {
     }
 }
 
-/// Whether the other nodes form a quorum without `node`. This reads Raft's membership, because a node that was removed
-/// from State may still be one of only two Raft voters. The leader's copy of the membership decides. If there is no
-/// leader, the copies on all running nodes must show such a quorum.
+/// Whether the other nodes form a quorum without `node`.
+///
+/// A node that was removed from State may still be a Raft voter, so this function checks the Raft membership. It uses
+/// the leader's view of the membership. If there is no leader, the check must pass on every running node.
 fn is_spare(world: &SimCluster, node: u64) -> bool {
     let others: Vec<u64> = world.nodes().into_iter().filter(|id| *id != node).collect();
     let can_do_without = |consensus: Consensus| {

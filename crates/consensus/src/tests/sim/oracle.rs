@@ -24,8 +24,8 @@ pub struct Oracle(Arc<Mutex<Observations>>);
 struct Observations {
     /// The first violation found.
     wrong: Option<String>,
-    /// Maps each leader's (term, node) to its `life`, the number of times that the node had started by then. This
-    /// detects a leader that restarts and then wrongly resumes leading in its old term.
+    /// For each leader, identified by (term, node): how many times the node had started when it became leader. The
+    /// count reveals a leader that restarts and then wrongly resumes leading in its old term.
     leaders: BTreeMap<(u64, u64), u64>,
     applied: BTreeMap<u64, Arc<Applied>>,
     /// A timeline of (time in ns, revision). Each pair gives the highest revision that any client had seen by that
@@ -149,8 +149,8 @@ impl Oracle {
         self.holds(node, state);
     }
 
-    /// Checks a State against the acknowledged writes. The State must contain every such write up to its own revision,
-    /// and must not contain any write with a later revision.
+    /// Checks a State against the acknowledged writes. The State must contain every acknowledged write up to
+    /// `state.revision`, and no later write.
     pub fn holds(&self, node: u64, state: &State) {
         let (wrong, is_known) = {
             let book = self.0.lock();

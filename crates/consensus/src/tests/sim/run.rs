@@ -21,8 +21,7 @@ const HEALING: Duration = Duration::from_secs(150);
 const SERVING: Duration = Duration::from_secs(10);
 /// The timeout of a read at one node.
 const ANSWERING: Duration = Duration::from_secs(2);
-/// The exclusive upper limit on the kinds of fault in one run. The fewer kinds a run uses, the more often those kinds
-/// overlap.
+/// A run uses fewer than this many kinds of fault. The number is small, so that the chosen kinds overlap often.
 const KINDS_MAX: u64 = 9;
 
 /// An optional bug to inject, and the node that gets the bug. If no node is given, all nodes get the bug.
@@ -116,7 +115,8 @@ async fn whole(world: &SimCluster, kinds: &[Fault]) {
     }
     let long = Duration::from_millis(drawn(2_000..6_000));
     let under_way = storm(world, kinds, long).await;
-    // Each fault ends by itself. But a fault that waits for a node's response may end only after `heal`.
+    // Faults normally end by themselves. But a fault may be waiting for a node that cannot respond until the cluster
+    // is healed. So heal first, and then wait for the faults to end.
     sleep(Duration::from_millis(drawn(0..2_000))).await;
     heal(world).await;
     if !world.until(2 * HEALING, || under_way.is_over()).await {

@@ -119,7 +119,7 @@ async fn a_scrub_finds_the_flip_that_a_restart_would_find() {
     }
 }
 
-/// Checking checksums is not enough, because a record can have a valid checksum and still fail to decrypt.
+/// A record can have a valid checksum and still fail to decrypt, so verifying checksums is not enough.
 #[tokio::test]
 async fn a_scrub_decrypts_every_entry() {
     let folder = tempfile::tempdir().unwrap();
@@ -135,8 +135,8 @@ async fn a_scrub_decrypts_every_entry() {
     assert_eq!(ended.unwrap_err().to_string(), "enough");
 }
 
-/// A purge first unlinks a log file and then shrinks it. A scrub that already has the file open therefore sees a
-/// truncated file.
+/// A purge first unlinks a log file and then shrinks it. If a scrub (the check of a running node's files) already has
+/// the file open, the scrub sees a truncated file.
 #[tokio::test]
 async fn a_file_purged_during_a_scrub_is_not_reported_as_damaged() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
-//! Golden bytes of a data directory, log payloads and peer messages.
+//! Golden-file tests for the formats of the data directory, the log payloads and the messages between nodes.
 //!
-//! This binary must be able to read each golden file. For the formats that it still writes, it must also produce the
-//! same bytes. `UPDATE=1` adds missing files.
+//! The current code must be able to read each golden file. If the code still writes that format, it must also produce
+//! the same bytes. `UPDATE=1` adds missing files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

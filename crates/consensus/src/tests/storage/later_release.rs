@@ -1,5 +1,5 @@
-//! Tests that a node never applies data from a later release. Instead, the node stops with a message that identifies
-//! the data.
+//! Tests that a node never applies log entries or snapshots in the format of a later release. Instead, the node stops
+//! and reports what it could not read.
 
 use std::sync::Arc;
 

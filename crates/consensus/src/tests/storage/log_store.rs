@@ -145,7 +145,7 @@ async fn a_read_for_replication_never_begins_after_a_gap() {
 }
 
 #[tokio::test]
-async fn a_log_that_ends_before_its_durable_mark_is_refused() {
+async fn a_log_that_ends_before_its_durable_watermark_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     {
         let (mut log, _) = open(&folder);

@@ -1,4 +1,5 @@
-//! Tests of snapshots that store State in pieces. They check the golden bytes, and the errors for malformed snapshots.
+//! Tests of the snapshot format that splits the State into separately encoded pieces. The tests compare the format
+//! with a golden file, and check the errors for malformed snapshots.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;

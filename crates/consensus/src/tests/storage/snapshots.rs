@@ -200,7 +200,7 @@ fn a_large_snapshot_is_freed_gradually_unless_it_is_read_or_kept_as_evidence() {
     drop(reader);
     assert!(goes_piece_by_piece(&left), "the file is freed after its last reader is dropped");
 
-    // An abandoned draft is freed gradually too.
+    // An abandoned draft (an unfinished snapshot file) is freed gradually too.
     let mut half = store.writer(&SnapshotMeta::default()).unwrap();
     half.write_all("x".repeat(LARGE).as_bytes()).unwrap();
     let is_draft = |path: &PathBuf| path.extension().is_some_and(|end| end == "tmp");
@@ -255,8 +255,8 @@ fn large_at(store: &SnapshotStore, index: u64) -> SnapshotFile {
     store.write(&meta, &state, || Ok(())).unwrap()
 }
 
-/// Waits for an unlinked file to shrink, and returns whether it did. Unlinking alone does not change the length that
-/// an open handle sees, so a shorter file shows that the store has truncated it.
+/// Waits for an unlinked file to shrink, and returns whether it did. Unlinking alone does not shrink a file that is
+/// still open. So if the file shrinks, the store must have truncated it.
 fn goes_piece_by_piece(file: &File) -> bool {
     let end = Instant::now() + Duration::from_secs(20);
     while file.metadata().unwrap().len() > 1 << 20 && Instant::now() < end {

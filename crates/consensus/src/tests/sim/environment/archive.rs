@@ -1,4 +1,5 @@
-//! A simulated archive of a node's applied changes. It is either complete, or has a gap that another node can fill.
+//! Simulates a node's archive (its copy of the audit log). The archive is either complete, or has a gap that another
+//! node can fill.
 
 use std::sync::Arc;
 use std::time::Duration;

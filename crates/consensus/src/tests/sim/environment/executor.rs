@@ -3,8 +3,8 @@
 //! ```text
 //! woken tasks ─► shuffled by the seed ─► each polled once ─► … ─► none ready ─► the clock jumps to the next timer
 //! ```
-//! The polling order depends only on which tasks were woken, not on the order of the wakeups. So tokio's channels,
-//! which wake their waiters in random order, cannot make two runs of a seed differ.
+//! Two runs with the same seed must be identical, but tokio's channels wake their waiters in random order. So the
+//! polling order depends only on the seed and the set of woken tasks, and not on the order of the wakeups.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

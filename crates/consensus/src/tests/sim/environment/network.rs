@@ -43,7 +43,7 @@ struct Links {
 /// The time after which keepalive pings detect a dead connection.
 pub const PINGS: Duration = Duration::from_secs(10);
 
-/// What becomes of a message.
+/// The result of sending a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     Arrives,

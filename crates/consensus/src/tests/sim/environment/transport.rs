@@ -288,13 +288,13 @@ struct StreamSender {
 struct StreamState {
     /// This token is cancelled when the caller drops the call.
     given_up: CancellationToken,
-    /// If true, the peer gets no reset when a node dies, which simulates a power cut. If false, the peer gets a reset,
-    /// which simulates a killed process.
+    /// What happens when the node at one end dies. If true, the other end notices nothing, as after a power cut. If
+    /// false, the other end gets a connection reset, as when a process is killed.
     ends_in_silence: bool,
 }
 
-/// Creates one direction of a stream. Pass `back` only for the response direction. It is a guard that cancels the call
-/// when the response body is dropped.
+/// Creates one direction of a stream. For the response direction, `back` is a guard that cancels the call when the
+/// response body is dropped. For the request direction, `back` is `None`.
 fn pipe(line: &MemoryChannel, life: &StreamState, back: Option<DropGuard>) -> (StreamSender, Body) {
     let is_back = back.is_some();
     let (from, to) = match is_back {

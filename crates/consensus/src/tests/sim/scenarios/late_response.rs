@@ -4,8 +4,8 @@
 //! 1. The leader sends an entry to both followers, whose responses are delayed.
 //! 2. From now on the leader's messages are blocked, and a read begins.
 //! 3. The first response arrives and commits the entry. The leader sends an empty append, which never arrives.
-//! 4. The second response arrives. A response to the empty append would acknowledge the same entry, so the two
-//!    cannot be told apart by their content.
+//! 4. The second response arrives. It looks exactly like a response to the empty append, because both would
+//!    acknowledge the same entry.
 //! ```
 //! If the leader took the second response as the answer to the empty append, it would wrongly conclude that it still
 //! has a quorum. In practice, responses arrive this late when a frozen leader resumes. By then, another leader may

@@ -23,8 +23,8 @@ use crate::tests::sim::{client, membership};
 use crate::types::{C, Entry, LogId, Vote, log_id};
 
 const THREE: ClusterSize = ClusterSize { nodes: 3, clients: 0, snapshot_entries: 1_000, trailing_entries: 0 };
-/// With this size, the leader keeps its log entries after a snapshot. So a follower gets a snapshot only if the
-/// scenario delivers one.
+/// With these settings, the leader keeps its log entries after a snapshot, so it never needs to send a snapshot. A
+/// follower gets a snapshot only from the scenario itself.
 const WITH_LOG: ClusterSize = ClusterSize { trailing_entries: 100, ..THREE };
 const STALL: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_millis(90);
@@ -163,8 +163,8 @@ async fn a_snapshot_ends_inside_the_log(world: SimCluster) {
     let others: Vec<u64> = world.nodes().into_iter().filter(|other| *other != id).collect();
     let (unheard, other) = (others[0], others[1]);
 
-    // Both followers get the first entry, and `unheard` also gets the second. `unheard` never learns that the first
-    // entry is committed.
+    // Both followers receive the first entry, but only the follower `unheard` receives the second entry. That
+    // follower never learns that the first entry is committed.
     others.iter().for_each(|from| net.cut(*from, id));
     for (name, last_to_take_it) in [("one", other), ("two", unheard)] {
         let world = world.clone();

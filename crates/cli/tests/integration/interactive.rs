@@ -1,4 +1,4 @@
-//! Waiting for an operation on a terminal, interrupting the wait, and confirming a deletion.
+//! Tests the CLI on a terminal: waiting for an operation, interrupting the wait, and confirming a deletion.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -130,7 +130,7 @@ async fn an_interrupted_wait_prints_how_to_resume_and_the_operation_continues() 
     ensure!(code == Some(0) && text.contains("nothing was changed"), "{code:?} {text}");
 
     // Make one of the tenant's roles the owner of another database. Deleting the tenant must not drop that database.
-    // The operation waits for an operator instead.
+    // The deletion must get stuck and wait for an operator instead.
     let tenant = admin.json("tenant get hue", 0)?;
     let tenant = tenant["id"].as_str().context("no id")?;
     let postgres = fleet.postgres("vn-1")?;

@@ -12,8 +12,8 @@ use crate::fixtures::leak_scan::files;
 use crate::migrations::fixture::{Channel, PATIENT, TIMEOUT};
 
 const BUSY: &str = "top --history --tenant busy";
-/// How long the tests wait for a change in the history. This is longer than the time for which the registry caches a
-/// response, and longer than the interval at which an agent saves its samples.
+/// How long the tests wait for a change in the load history. The wait must outlast two delays: the registry caches its
+/// responses, and an agent saves its samples only periodically.
 const SETTLE: std::time::Duration = std::time::Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +68,8 @@ fn a_hidden_tenant_stays_hidden(app: &Channel<'_>) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peak_survives_a_restart_a_switchover_and_a_move_and_is_deleted_with_its_tenant() -> Result<()> {
-    // With three nodes, calls are forwarded to the leader.
+    // Keep the default of three registry nodes, so that the test also covers calls that a follower forwards to the
+    // leader.
     let mut fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
     fleet.add_member("vn-1", "vn").await?;
     fleet.wait_replicated("vn-1").await?;

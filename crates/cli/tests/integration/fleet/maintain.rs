@@ -13,7 +13,8 @@ use crate::migrations::fixture::Channel;
 
 const INVALID: &str = "SELECT coalesce(string_agg(indexrelid::regclass::text, ' ' ORDER BY indexrelid), '') \
     FROM pg_index WHERE NOT indisvalid";
-/// A schema whose index takes seconds to build while `maintain.slow` is set, and fails to build for a superuser.
+/// A schema with an expression index. Building the index is slow while `maintain.slow` is on. The build fails if a
+/// superuser runs it.
 const SLOW: &str = "CREATE FUNCTION slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
         IF (SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = session_user) THEN RAISE 'superuser'; END IF;
         IF current_setting('maintain.slow', true) = 'on' THEN PERFORM pg_sleep(60); END IF;
@@ -104,7 +105,7 @@ async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     person.sees(&format!("/maintenance/{retried}"), 200, &["vinh done vacuumed 1 of 1 tables"]).await?;
     person.sees("/tenants/hue", 200, &["intact on vn-1"]).await?;
 
-    // The lock keeps the run from finishing, so that it can be cancelled.
+    // Lock the table, so that the maintenance run cannot finish before the test cancels it.
     let mut blocker = app.pool("hue").await?.begin().await?;
     sqlx::query("LOCK TABLE patient").execute(&mut *blocker).await?;
     let fields = [("kind", "analyze"), ("table", "patient")];
@@ -118,7 +119,8 @@ async fn in_the_console(app: &Channel<'_>, retried: &str) -> Result<()> {
     app.expect(&format!("maintain status {id} --wait"), 0, &["analyzed 1 of 1"]).map(drop)
 }
 
-/// A token that is limited to `vinh` can neither see nor change `hue`. The run `shared` covers both tenants.
+/// Checks that a token that is limited to `vinh` can neither see nor change `hue`. `shared` is the id of a maintenance
+/// run that covers both tenants.
 async fn limited_token_over_rest(fleet: &Fleet, shared: &str) -> Result<()> {
     let request = v1::CreateApiTokenRequest {
         name: "vinh-only".into(),

@@ -15,7 +15,8 @@ use crate::fixtures::admin::Admin;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const MEMBERS: [&str; 3] = ["vn-1", "vn-2", "vn-3"];
 
-/// An installation of PostgreSQL in which `postgres` is a copy, and everything else is a symlink to the original.
+/// A private installation of PostgreSQL. The `postgres` binary is copied, so that a test can replace it. All other
+/// files are symlinks to the system's installation.
 struct Programs {
     root: TempDir,
     original: PathBuf,

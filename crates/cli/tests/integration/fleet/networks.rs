@@ -19,7 +19,8 @@ use crate::fixtures::admin::{Admin, onboard};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const GROUP: &str = "vn-1";
 
-/// Starts a VPN gateway on the local address `host`. No certificate includes that address yet.
+/// Starts a proxy that acts as a VPN gateway on the local address `host`. PostgreSQL's certificate does not list that
+/// address until `announce_gateway` is called.
 async fn gateway(fleet: &Fleet, host: &str) -> Result<FaultProxy> {
     let at: SocketAddr = format!("{host}:{}", free_ports(1)?[0]).parse()?;
     let postgres_port = fleet.agent(GROUP)?.postgres().port();
@@ -117,8 +118,8 @@ async fn clients_get_their_networks_address_and_verify_the_certificate_for_it() 
     .await?;
     ensure!(second.connections() > 0 && connected_address(&near).await? == direct);
 
-    // Programs that do not use the client library can choose a network too, with `--network` on the CLI commands that
-    // generate their connection files.
+    // Programs without the client library connect through a file that `reeve service-file` or `reeve pgbouncer-ini`
+    // writes. Both commands select the network with `--network`.
     let admin = Admin::of(&fleet)?;
     let home = tempfile::tempdir()?;
     let path = |name: &str| home.path().join(name).display().to_string();

@@ -149,7 +149,7 @@ async fn services_restart_and_open_pools_without_the_registry() -> Result<()> {
     })
     .await?;
 
-    // After the time limit, the offline cache is not used.
+    // The offline cache must not be used after the time given with `--for` has passed.
     app.expect("group offline vn-1 --for 1s --service ward", 0, &[])?;
     until("the offline time limit to expire", TIMEOUT, async || {
         let nowhere = ward.builder().nodes([format!("127.0.0.1:{}", free_ports(1)?[0])]);
@@ -194,10 +194,9 @@ async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins(
         fleet.cut_from_registry(agent.name());
     }
     app.expect("secret rotate hue --no-wait", 0, &[])?;
-    // The group eu-1 is not an offline site, so its certificate has the usual short lifetime. Keep writing to vn-1
-    // until
-    // that certificate has expired. The primary of vn-1 stays writable without the registry, because the standby renews
-    // the primary's lease.
+    // Keep writing to vn-1 for longer than a normal certificate lasts. The group eu-1 is not configured for offline
+    // use, so it has a normal certificate, and the loop ends when that certificate has expired. The primary of vn-1
+    // stays writable without the registry, because the standby renews the primary's lease.
     while fleet.agent("eu-1")?.credentials()?.not_after() + Duration::from_secs(10) > SystemTime::now() {
         write(&first, "hue").await.context("while the site is cut off")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -216,7 +215,8 @@ async fn a_site_stays_offline_beyond_the_usual_certificate_lifetime_and_rejoins(
     }
     fleet.wait_replicated("vn-1").await?;
     ensure!(app.admin.json("group get vn-1", 0)?["epoch"] == epoch);
-    // The password rotation was waiting for the link. It continues, and the service receives the new password.
+    // The password rotation could not proceed while the link was down. It must continue, and the service must receive
+    // the new password.
     until("the next password", TIMEOUT, async || {
         Ok((second.resolve(&Selector::slug("hue")?).await?.credential_version == 2).then_some(()))
     })

@@ -83,16 +83,16 @@ async fn stay_in_their_region(app: &Channel<'_>, fleet: &Fleet, siem: &Path) -> 
     app.expect("tenant create roams --region vn --allow-region eu --channel app", 0, &[])?;
     app.sql("roams", "CREATE TABLE before_move ()").await?;
     arrives(&vn, "before_move").await?;
-    // Drop the table. Otherwise the move would create the table again in the other region, and log its name there.
-    // The drop must wait until the audit record has arrived, because the name of a table that no longer exists may be
-    // redacted from the record.
+    // Drop the table before the tenant is moved. Otherwise the move would create the table in `eu`, and its name
+    // would appear in that region's audit records. The table could not be dropped before its record had arrived,
+    // because the agent may redact the name of a table that no longer exists.
     app.sql("roams", "DROP TABLE before_move").await?;
     app.expect("compliance report early", 10, &["residency failed audit store eu"])?;
     app.expect("compliance report hue", 10, &["residency passed", "every registry node"])?;
     app.expect("tenant move roams --to eu", 0, &[])?;
 
-    // Remove the marker file, so that the store of `vn` looks unmounted. The audit records of `vn` then wait, but the
-    // records of `eu` are still stored.
+    // Remove the marker file, so that the store of region `vn` looks unmounted. Audit records from `vn` must then
+    // stay queued. Records from `eu` must still reach their own store.
     let (marker, away) = (vn.join("audit/marker"), vn.join("marker"));
     fs::rename(&marker, &away)?;
     app.sql("hue", "CREATE TABLE must_wait ()").await?;

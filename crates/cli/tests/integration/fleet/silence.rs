@@ -1,5 +1,5 @@
-//! Tests that every list and status shows the state of a lost host as unknown, and that no tenant is placed on the
-//! host.
+//! Tests a database host that has stopped reporting to the registry. Every command must show the host's state as
+//! unknown, and no tenant may be placed on the host.
 
 use anyhow::{Result, ensure};
 use reeve_local::{http, until};

@@ -53,7 +53,8 @@ async fn blocked_tenant(app: &Channel<'_>) -> Result<()> {
         app.expect("status", 0, &["locked has 1 session that waits", "reeve tenant activity locked"])?;
     ensure!(!status.contains("resting"), "the status must not list a suspended tenant");
     app.expect("tenant ls --health Warning,bad", 0, &["resting", "serving: it is suspended"])?;
-    // This fleet has no backup store, so no tenant's backups can be checked. No tenant is therefore graded `good`.
+    // A tenant's health is `good` only if its backups have been checked. This fleet has no backup store, so the list
+    // must be empty.
     ensure!(slugs(&app.admin.json("tenant ls --health good", 0)?).is_empty());
     let found = app.admin.json("tenant ls --sort load --search LOCK --group vn-1", 0)?;
     ensure!(slugs(&found) == ["locked"], "{found}");

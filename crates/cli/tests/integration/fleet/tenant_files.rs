@@ -102,7 +102,8 @@ fn a_csv_as_spreadsheets_save_it_reads_like_a_clean_one(files: &Files) -> Result
     Ok(())
 }
 
-/// A YAML list gives the same plan as the equivalent CSV. Values such as the slug `007` or the name `no` stay strings.
+/// A YAML list gives the same plan as the equivalent CSV. The slug `007` must not be read as a number, and the name
+/// `no` must not be read as a boolean.
 fn yaml_reads_like_csv_and_keeps_text_as_text(files: &Files) -> Result<()> {
     let list = "- slug: cho-ray\n  region: vn\n  name: Cho Ray\n  domains: [a.example, b.example]\n  \
                 labels: {tier: gold}\n  settings: {beds: 900}\n\

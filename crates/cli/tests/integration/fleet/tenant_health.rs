@@ -135,7 +135,8 @@ async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() ->
     for answer in resolve(&fleet, true).await? {
         ensure!(answer?.not_ready.is_none());
     }
-    // Give the agent a fence epoch that this registry never issued.
+    // Write an epoch into the agent's `fence.json` that is higher than any epoch the registry has issued. The tenant
+    // must then be reported as not ready.
     let agent = fleet.agent("vn-1")?;
     agent.kill9()?;
     std::fs::write(agent.config().with_file_name("agent/fence.json"), r#"{"vn-1":99}"#)?;
@@ -145,7 +146,7 @@ async fn a_database_that_rejects_logins_is_flagged_to_clients_and_operators() ->
             .is_some_and(|(grade, message)| grade == "bad" && message.contains("epoch 99"))
     })
     .await?;
-    // The audit log records only changes of readiness, so no two consecutive records are the same.
+    // A `tenant.readiness` record is written only when readiness changes, so consecutive records must differ.
     let records = admin.json("audit tail --shard fleet --limit 200", 0)?;
     let all = records["records"].as_array().cloned().unwrap_or_default();
     let turned = all.iter().filter(|one| one["action"] == "tenant.readiness");

@@ -180,9 +180,9 @@ fn a_tenant_is_created_inspected_and_deleted_in_a_development_fleet() {
     let connected = dev.json(&[&["--context", "ehr"], &connect[..]].concat());
     let times = connected["times"].as_array().unwrap();
     let counts: Vec<_> = times.iter().map(|part| part["count"].as_u64()).collect();
-    // The benchmark times six parts. The first five are resolving, fetching the password, connecting, and two
-    // statements. Each of these is timed once for each of the two tenants. The sixth part is switching between tenants,
-    // which is timed once per tenant in each of the three rounds.
+    // `counts` has the number of samples for each of the benchmark's six measurements. Five are taken once per
+    // tenant: resolving, fetching the password, connecting, a first statement and a second statement. The sixth,
+    // switching between tenants, is taken once per tenant in each of the three rounds.
     assert_eq!(counts, [2, 2, 2, 2, 2, 6].map(Some), "{connected}");
 
     let token = dev.enroll("auditor", "vera", &nodes);

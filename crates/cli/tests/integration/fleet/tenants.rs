@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::fixtures::admin::{Admin, onboard};
 use crate::fixtures::pty::Terminal;
 
-/// How long a change may take to reach a client. The client's cache entries live longer than this, so a change that
-/// arrives in time must have come from the watch stream, and not from a refresh of the cache.
+/// How long a change may take to reach a client. This is shorter than the lifetime of the client's cache entries, so
+/// the tests pass only if the client's watch stream delivers the change.
 const AT_ONCE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 

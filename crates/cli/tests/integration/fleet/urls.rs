@@ -53,8 +53,8 @@ async fn a_url_reaches_the_primary_whatever_the_state_of_its_first_host() -> Res
     failpoints.release()?;
     url.wait_first_host_reads(&fleet).await?;
 
-    // A former primary that cannot reach the new primary keeps running as a standby. It may have commits that no other
-    // member has, so it must refuse clients.
+    // Make the first host the primary again, then isolate and crash it. It restarts as a standby that cannot reach
+    // the new primary. It may have commits that the failover lost, so it must refuse clients.
     switch_over(&app, FIRST).await?;
     fleet.cut_from_peers(FIRST)?;
     first.postgres().kill9()?;
@@ -116,7 +116,7 @@ struct Url {
     /// A URL for reads that lists only the first host.
     first_host: String,
     database: String,
-    /// Holds the CA file that the URL names.
+    /// The temporary folder with the CA file that the URL refers to.
     _home: tempfile::TempDir,
 }
 

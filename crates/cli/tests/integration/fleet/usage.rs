@@ -12,7 +12,8 @@ const TABLES: &str = "CREATE TABLE patient (id serial PRIMARY KEY, name text NOT
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_is_shown_and_limits_are_applied() -> Result<()> {
-    // With three nodes, calls are forwarded to the leader.
+    // Keep the default of three registry nodes, so that the test also covers calls that a follower forwards to the
+    // leader.
     let fleet = Fleet::builder().regions(["vn", "eu"]).direct().start().await?;
     let case = Channel::new(&fleet, "shop", &[("V1__tables.sql", TABLES)]).await?;
     case.onboard("vn", &["busy", "quiet"]).await?;
@@ -106,7 +107,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("alert ls", |alerts| has_alert(alerts, "QuotaReached")).await?;
     ensure!(sqlstate(&pool, "INSERT INTO visit VALUES (2)").await?.is_empty());
     shows(case, "tenant ls --health warning", &["busy", "over its quota"]).await?;
-    // Retry, because after a leader change the registry lacks the tenant's size until the agent's next report.
+    // The refusal depends on the tenant's size. Retry, because a newly elected leader does not know the size until
+    // the agent's next report.
     until("a refusal", TIMEOUT, async || {
         let block = "tenant set busy --on-quota block --dry-run";
         case.expect(block, 2, &["already", "--force"]).map(Some)
@@ -116,8 +118,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     case.eventually("top --sort size", |top| top["tenants"][0]["growth_blocked"] == true).await?;
     case.expect("tenant status busy", 0, &["BLOCKED by its quota of 12.0 MiB"])?;
     shows(case, "tenant ls --health bad", &["busy", "refuses inserts"]).await?;
-    // The tenant `quiet` exceeds a quota that does not block writes. The alert lists `quiet` too, after the blocked
-    // tenant `busy`.
+    // Make the tenant `quiet` exceed a quota that only warns. The alert must list both tenants, with the blocked
+    // tenant `busy` first.
     let quiet = case.pool("quiet").await?;
     let fill = "INSERT INTO patient (name) SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
     sqlx::raw_sql(fill).execute(&quiet).await?;
@@ -142,8 +144,8 @@ async fn quota(case: &Channel<'_>) -> Result<()> {
     ensure!(sqlstate(&case.pool("quiet").await?, "INSERT INTO visit VALUES (NULL)").await?.is_empty());
     let limits = "SELECT string_agg(rolconnlimit::text, ' ') FROM pg_roles WHERE rolname ~ (current_database() || '_[ab]')";
     case.expect_sql("busy", limits, "70 70").await?;
-    // Triggers enforce the quota. They must not be reported as an isolation finding or as schema drift, and backups
-    // must not include them.
+    // The agent enforces the quota with SQL triggers. These triggers must not be reported as an isolation finding or
+    // as schema drift, and backups must not include them.
     for command in
         ["isolation scan busy", "schema drift shop", "backup create busy", "backup verify busy --drill"]
     {

@@ -1,4 +1,4 @@
-//! `reeve schema drift`, and its alert.
+//! Tests `reeve schema drift` and the `SchemaDrift` alert.
 
 use anyhow::{Result, ensure};
 use reeve_local::Fleet;

@@ -7,8 +7,8 @@ use reeve_local::Fleet;
 
 use super::fixture::{Channel, conda};
 
-/// Overloads two of PostgreSQL's functions with versions that fail. An extension's install script must not call these
-/// overloads.
+/// A migration that overloads two built-in functions with versions that always fail. An extension's install script
+/// runs as a superuser, so it must never call a tenant's overloads.
 const PLANTED: &str =
     "CREATE FUNCTION pg_extension_config_dump(text, text) RETURNS void LANGUAGE sql AS 'SELECT 1 / 0';
     CREATE FUNCTION format(text, text) RETURNS text LANGUAGE sql AS 'SELECT (1 / 0)::text';";

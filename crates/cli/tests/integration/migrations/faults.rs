@@ -1,4 +1,5 @@
-//! A rollout goes on, and applies nothing twice, when the registry's leader, an agent or a primary is lost.
+//! Kills the registry's leader, an agent or a primary during a rollout. The rollout must continue, and must not apply
+//! any migration twice.
 
 use std::fs;
 
@@ -17,7 +18,7 @@ enum Loss {
     Primary,
 }
 
-/// The point in the migration at which the test causes the loss.
+/// The point in the migration at which the test kills the leader, the agent or the primary.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
     /// The migration has committed, but the agent has not reported that to the registry yet.

@@ -1,4 +1,5 @@
-//! [`Channel`] gives a test its own schema channel, with a migration folder, tenants and helpers that run the CLI.
+//! The test fixture [`Channel`]. It owns a folder of migrations and pushes it as a schema channel. It also has helpers
+//! that create tenants and run the CLI.
 
 use std::fs;
 use std::time::Duration;
@@ -65,7 +66,7 @@ impl<'a> Channel<'a> {
         self.expect(&push, code, texts)
     }
 
-    /// Writes files, and pushes the folder with these flags. Unlike [`Channel::push`], it adds no flags of its own.
+    /// Writes files, and pushes the folder with only these flags. [`Channel::push`] adds `--replace --no-trial`.
     pub fn push_with(
         &self,
         files: &[(&str, &str)],
@@ -77,7 +78,7 @@ impl<'a> Channel<'a> {
         self.expect(format!("schema push {} {} {flags}", self.name, self.folder()).trim_end(), code, texts)
     }
 
-    /// Runs SQL with the application's privileges.
+    /// Runs SQL in a tenant's database, with the privileges of the tenant's application.
     pub async fn as_application(&self, slug: &str, sql: &str) -> Result<String> {
         let switch = "DO $$ BEGIN EXECUTE 'SET ROLE ' || current_database(); END $$";
         self.sql(slug, &format!("{switch}; {sql}")).await
@@ -117,7 +118,7 @@ impl<'a> Channel<'a> {
         )
     }
 
-    /// Pushes these files with these flags, and rolls them out.
+    /// Pushes `files`, passing `flags` to `schema push`. Then runs a rollout, and checks its exit code and output.
     pub fn roll_out(&self, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
         self.push_with(files, flags, 0, &[])?;
         self.expect(&format!("rollout start {} --wait", self.name), code, texts)

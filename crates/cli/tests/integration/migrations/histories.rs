@@ -1,5 +1,5 @@
-//! Tests that an import reads the history table of each migration tool. Also tests channels whose migrations are
-//! repaired or squashed.
+//! Tests that `tenant import` finds out which migrations a database already has, from the history table of each
+//! migration tool. Also tests channels whose migrations are repaired or squashed.
 
 use std::fs;
 use std::process::Command;
@@ -21,7 +21,7 @@ fn import(slug: &str, channel: &str, from: &str) -> String {
     format!("tenant import {slug} --region vn --channel {channel} --from {from}")
 }
 
-/// Writes files, and pushes the folder with these flags and without a trial.
+/// Writes files, and pushes the folder with these flags and `--no-trial`.
 fn push(app: &Channel<'_>, files: &[(&str, &str)], flags: &str, code: i32, texts: &[&str]) -> Result<String> {
     app.push_with(files, &format!("--no-trial {flags}"), code, texts)
 }
@@ -40,8 +40,8 @@ async fn each_migration_runs_exactly_once_after_an_import_a_squash_or_a_repair()
     fleet.shutdown().await
 }
 
-/// The test data for one migration tool. `paths` names the files of three migrations: `a`, `b` and `c`. `rows` fills
-/// the tool's history table, and marks `a` and `c` as applied.
+/// The test data for one migration tool. `paths` holds the file names of three migrations, called `a`, `b` and `c`.
+/// `rows` is the end of an INSERT into the tool's history table, which marks `a` and `c` as applied.
 struct Tool {
     layout: Layout,
     paths: [&'static str; 3],
@@ -181,8 +181,9 @@ async fn merged_late(fleet: &Fleet) -> Result<()> {
     let mut pg_dump = Command::new("pg_dump");
     pg_dump.args(["-Fc", "--exclude-schema=_reeve", "-f", &path, &url]);
     ensure!(pg_dump.status()?.success());
-    // Import both from the dump and from the live database. Only the live database has Reeve's own migration table.
-    // That table numbers the versions as `sorted` does, which differs from `late`.
+    // Import the tenant into the channel `late` twice: from the dump, and from the live database. Only the live
+    // database has Reeve's own migration table. Its version numbers come from the channel `sorted`, and do not match
+    // the numbers in `late`.
     for (slug, from) in [("from-file", path.as_str()), ("from-url", url.as_str())] {
         late.expect(&import(slug, "late", from), 0, &[])?;
         late.expect(&format!("tenant migrate {slug}"), 0, &[])?;
@@ -218,7 +219,7 @@ async fn repaired_and_squashed(fleet: &Fleet) -> Result<()> {
     app.expect_sql("two", "SELECT code FROM patient", "700").await?;
     app.expect("audit tail -o json", 0, &["repair V2__code to checksum"])?;
 
-    // V3 is pushed together with the baseline B3, which already includes the change of V3.
+    // `B3__all.sql` is a Flyway baseline that replaces V1 to V3 for new tenants. It is pushed together with V3.
     let files = [
         ("V3__name.sql", "ALTER TABLE patient ADD name text;"),
         ("B3__all.sql", "CREATE TABLE patient (code int, name text);"),

@@ -1,4 +1,5 @@
-//! Tests version names, interactive prompts, and the layouts of Drizzle, Diesel, Supabase and Flyway.
+//! Tests the migration folders of Drizzle, Diesel, Supabase and Flyway. Also tests selecting a schema version by name,
+//! and the prompts that `tenant migrate` and `rollout rollback` show.
 
 use std::fs;
 use std::io::Write;

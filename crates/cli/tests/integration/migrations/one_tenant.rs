@@ -104,8 +104,8 @@ pub async fn drops_an_invalid_index(fleet: &Fleet) -> Result<()> {
     let app = Channel::new(fleet, "indexes", &[("1_init.sql", PATIENT)]).await?;
     app.onboard("vn", &["da-lat"]).await?;
     app.sql("da-lat", "INSERT INTO patient (name) VALUES ('twin'), ('twin')").await?;
-    // A failed index build must not leave an invalid index. Otherwise a retry would skip the build because of `IF NOT
-    // EXISTS`, and the index would stay invalid.
+    // A failed index build must not leave an invalid index. Otherwise `IF NOT EXISTS` would make a retry skip the
+    // build, and the index would stay invalid.
     let unique = "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS patient_name ON patient (name);";
     app.push(&[("2_unique.sql", unique)])?;
     let output = app.expect("tenant migrate da-lat", 8, &["2_unique.sql:1", "23505"])?;

@@ -74,8 +74,8 @@ async fn values_stay_on_the_host_and_the_use_of_tables_is_audited() -> Result<()
     fleet.shutdown().await
 }
 
-/// Generates random words that the test plants in rows and statements, and later searches for. Only the lowercase
-/// ASCII part of each word is recorded for the search, because case folding and quoting leave that part unchanged.
+/// Generates random words. The test puts them in rows and statements, and later searches for them to detect leaks. It
+/// searches only for the lowercase ASCII part of each word, because case folding and quoting may change the rest.
 struct Planter {
     random: StdRng,
     planted: Vec<String>,
@@ -155,8 +155,8 @@ async fn no_planted_value_is_written(fleet: &Fleet, seed: u64) -> Result<()> {
     app.expect("tenant errors refused --reason import", 0, &[&row])?;
 
     for template in STATEMENTS {
-        // Most of these statements fail, but PostgreSQL logs all of them. It logs a superuser's statement before
-        // running it, and it logs a statement from `reeve query` together with the error.
+        // Most of these statements fail, but they still reach PostgreSQL's log. A superuser's statement is logged
+        // before it runs. A statement from `reeve query` is logged together with its error.
         let _ = app.sql("planted", &planter.fill(template)).await;
         let mut query = app.admin.command("query --tenant planted");
         query.arg(planter.fill(template)).output()?;

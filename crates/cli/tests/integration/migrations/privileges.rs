@@ -1,4 +1,4 @@
-//! Privileges and row-level security take effect as the migration files define them.
+//! Tests that the privileges and row-level security policies in migration files take effect in the tenants' databases.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
@@ -67,7 +67,8 @@ async fn revoked_stays_revoked(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// An import applies a migration's REVOKE to the right table, even if `search_path` changed after the migration.
+/// A migration revokes privileges on a table that it names without a schema. An imported tenant must lack those
+/// privileges too, even if that tenant has a different `search_path`.
 async fn revoked_in_an_import(fleet: &Fleet) -> Result<()> {
     let app = Channel::unpushed(fleet, "path").await?;
     let file = "CREATE SCHEMA s; CREATE TABLE log (id int); REVOKE UPDATE, DELETE ON log FROM CURRENT_USER;";
@@ -123,8 +124,8 @@ async fn older_tenants_wait_for_an_operator(fleet: &Fleet) -> Result<()> {
     )
     .await?;
     app.create("old")?;
-    // Imitate a tenant that was created by Reeve 0.2. In such a tenant, the application still has a privilege that a
-    // migration revoked.
+    // Imitate a tenant that Reeve 0.2 created. In such a tenant, the application kept its privileges even if a
+    // migration revoked them.
     app.sql("old", "COMMENT ON SCHEMA _reeve IS NULL; DO $$ BEGIN EXECUTE format('GRANT DELETE ON a TO %I', current_database()); END $$").await?;
     app.roll_out(
         &[("2_b.sql", "CREATE TABLE b (id int); REVOKE DELETE ON b FROM CURRENT_USER;")],

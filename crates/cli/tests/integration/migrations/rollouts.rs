@@ -58,8 +58,8 @@ async fn new_and_restored_tenants_during_a_pause(app: &Channel<'_>) -> Result<()
     long.rollback().await?;
     app.expect("rollout status shop --wait", 9, &["1 of 5 done"])?;
     app.onboard("eu", &["f-eu"]).await?;
-    // Since the earlier rollback of version 2, new tenants are created at version 1. The new tenant `f-eu` therefore
-    // waits for the paused rollout, like the other tenants.
+    // Version 2 was rolled back earlier in this test, so new tenants are created at version 1. The new tenant `f-eu`
+    // stays at that version until the paused rollout resumes.
     app.expect_versions("a-vn=2 b-vn=1 c-eu=1 d-eu=1 e-vn=1 f-eu=1")?;
     app.expect("restore a-vn --backup latest --confirm a-vn", 0, &[])?;
     app.expect("rollout status shop", 0, &["0 of 6 done"])?;

@@ -1,4 +1,5 @@
-//! Tests the trial runs that a push or an import makes on a scratch database. Also tests the options of a channel.
+//! `schema push` and `tenant import` can first try their SQL on a scratch database. Tests these trial runs, and the
+//! channel options that `schema push` sets.
 
 use anyhow::{Context, Result, ensure};
 use reeve_local::Fleet;
@@ -73,7 +74,8 @@ async fn a_held_version_keeps_its_repeatable_files(fleet: &Fleet) -> Result<()> 
     app.expect("rollout start held --wait", 0, &[])?;
     app.expect_sql("held", "SELECT count(x) FROM v", "0").await?;
 
-    // The trial must run the new migration V3, even though the baseline B3 in the same push already includes version 3.
+    // A new tenant would start from the baseline B3 and skip V3. Existing tenants do run V3, so the trial must run it
+    // too.
     app.push_with(
         &[("V3__c.sql", "DROP TABLE absent;"), ("B3__all.sql", "CREATE TABLE patient (id int, x int);")],
         "",

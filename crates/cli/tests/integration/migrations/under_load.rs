@@ -91,8 +91,8 @@ impl Application {
         Ok(())
     }
 
-    /// Waits for several new commits in every tenant. Each tenant has a single writer, so the new commits prove that
-    /// no transaction of an earlier release is still running.
+    /// Waits for several new commits in every tenant. Each tenant has one writer, which runs one transaction at a
+    /// time. After these commits, no transaction of the previous release can still be open.
     async fn wait_for_commits(&self, writers: &mut JoinSet<Result<()>>) -> Result<()> {
         let counts = || self.commits.iter().map(|commits| commits.load(SeqCst));
         let before: Vec<usize> = counts().collect();

@@ -40,8 +40,8 @@ async fn an_online_move_waits_for_a_manual_switch_or_the_maintenance_window() ->
     fleet.shutdown().await
 }
 
-/// The name of the schema that [`add_obstacle`] creates. A tenant with this schema cannot move online, and the message
-/// that explains why contains this name.
+/// The name of the schema that [`add_obstacle`] creates. A tenant that has this schema cannot move online. The tests
+/// look for this name in the CLI's explanation.
 pub(super) const OBSTACLE: &str = "_reeve_move";
 
 pub(super) async fn add_obstacle(app: &Hospitals<'_>, slug: &str) -> Result<()> {
@@ -153,7 +153,7 @@ async fn window_and_rollout(app: &Hospitals<'_>) -> Result<()> {
 
     app.push(&[("2_lab.sql", "CREATE TABLE lab (id int PRIMARY KEY);")])?;
     app.expect("rollout start app", 0, &[])?;
-    // The rollout must not migrate the tenant during the move. Wait long enough that such a migration would show.
+    // The rollout must not migrate the tenant during the move. Give the rollout time to act before checking.
     tokio::time::sleep(Duration::from_secs(2)).await;
     app.expect_versions("hue=1")?;
     ensure!(operation(app, &started.id).await?.state() == State::Running);

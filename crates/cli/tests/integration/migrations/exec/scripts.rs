@@ -43,8 +43,8 @@ fn bad_first_versions(app: &Channel<'_>) -> Result<()> {
     app.expect("schema show code", 3, &[]).map(drop)
 }
 
-/// The script of the second version commits a table in a new schema, and then creates a unique index. The index fails
-/// for the canary tenant, which has duplicate rows.
+/// Rolls out a script that fails half-way, and then reruns it. The script first creates a schema and a table, which
+/// stay committed. It then creates a unique index, which fails on the canary tenant's duplicate rows.
 async fn failed_canary(app: &Channel<'_>) -> Result<()> {
     let passwords = format!("{}/passwords", app.folder());
     let script = format!(

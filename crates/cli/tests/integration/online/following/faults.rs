@@ -105,7 +105,8 @@ async fn a_move_survives_restarts_and_closing_the_source_causes_no_isolation_fin
     source.postgres().kill9()?;
     app.admit(TENANT, 5).await?;
 
-    // No switch attempt starts while an old transaction is open, unless the switch is forced.
+    // The switch to the target must wait for a transaction that is older than `--transaction-wait`, unless `--force`
+    // is given.
     let long = app.pool(TENANT).await?.begin().await?;
     tokio::time::sleep(Duration::from_millis(500)).await;
     app.expect("tenant switch hue --no-wait", 0, &[])?;

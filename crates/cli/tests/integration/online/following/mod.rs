@@ -53,8 +53,8 @@ INSERT INTO queue VALUES (currval('patient_id_seq'));
 INSERT INTO "Cache; ""x""" (value) VALUES (E'a\tb');
 SELECT currval('patient_id_seq')"#;
 
-/// Changes that the tests make just before the switch pauses the clients. The move can copy changes of these kinds
-/// only during that pause.
+/// Changes that the tests make just before the switch to the target. Logical replication does not carry such changes,
+/// so the move must copy them during the switch, while clients are paused.
 const LAST_MOMENT: &str = r#"
 REFRESH MATERIALIZED VIEW CONCURRENTLY census; REFRESH MATERIALIZED VIEW emptied WITH NO DATA; REFRESH MATERIALIZED VIEW filled;
 SELECT setval('ticket', 700, false); DELETE FROM "Cache; ""x""" WHERE id % 2 = 0"#;

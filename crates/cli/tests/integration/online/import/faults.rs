@@ -1,5 +1,6 @@
-//! Tests online imports that fail or are interrupted. Afterwards, the source database is either unchanged, or it stays
-//! closed to clients and the CLI prints what the operator should check.
+//! Tests online imports that fail or are interrupted. Normally the source database must end up unchanged. If the CLI
+//! cannot find out whether the import succeeded, the source must stay closed to clients, and the CLI must print what
+//! to check.
 
 use std::process::Command;
 
@@ -45,8 +46,8 @@ async fn an_import_that_is_stopped_before_the_switch_is_fully_undone() -> Result
         (wal, "--max-retained-wal 20MB", "--max-retained-wal"),
     ] {
         let (running, _) = follow(&app, &old, flags).await?;
-        // Keep a transaction open on the source. The replication slot then retains all later WAL, so that the last
-        // case can exceed `--max-retained-wal`.
+        // Keep a transaction open on the source, which makes the replication slot retain all later WAL. The
+        // `--max-retained-wal` case needs this to exceed its limit.
         let mut open = PgConnection::connect(&old.url()).await?;
         sqlx::raw_sql("BEGIN; INSERT INTO event VALUES (0, '')").execute(&mut open).await?;
         old.sql(DATABASE, sql)?;

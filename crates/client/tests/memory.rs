@@ -36,14 +36,15 @@ const TENANTS: u64 = 100_000;
 const BYTES_MAX: usize = 300;
 /// The test's tenants share fifty groups. With at least this many tenants, the groups' fixed memory is negligible.
 const FEW: u64 = 10_000;
-/// A fleet keeps a limited number of pools and of credential leases. Opening this many pools reaches both limits.
+/// The client limits how many pools it keeps and how many credentials it tracks. Opening this many pools reaches both
+/// limits.
 const SOME: u64 = 2_000;
 /// The size limit of one core's local cache, regardless of the number of tenants.
 const COPIES_BYTES_MAX: usize = 550_000;
 
 /// This is the only test in its process, so that no other test's memory is counted.
 #[test]
-fn cached_tenant_takes_at_most_300_bytes_also_after_changes() {
+fn cached_tenant_takes_at_most_300_bytes_even_after_changes() {
     let limits = Limits {
         // Make the connection budget unlimited, so that a pool is evicted only when there are too many pools.
         connections_max: u32::MAX,

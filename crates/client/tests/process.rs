@@ -10,7 +10,7 @@ use reeve_client::{
 use reeve_local::{fake_agent, tenants, until};
 use sqlx::PgPool;
 
-/// A fleet with `pools_max: 1` tracks the credentials of eight tenants. The test exceeds that limit by two.
+/// A client with `pools_max: 1` tracks the credentials of eight tenants. The test exceeds that limit by two.
 const TENANTS: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,7 +37,7 @@ async fn let_go(registry: &reeve_local::Fleet, slug: &str) -> Result<()> {
 
 /// This is the only test in its process, because the budget is process-wide.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fleets_share_one_budget_and_release_the_credentials_of_idle_tenants() -> Result<()> {
+async fn clients_share_one_budget_and_release_the_credentials_of_idle_tenants() -> Result<()> {
     let registry = reeve_local::Fleet::builder().nodes(1).regions([""; 0]).start().await?;
     let _hands = fake_agent::region(&registry, "vn", 1).await?;
     let slugs: Vec<String> = (0..TENANTS).map(|number| format!("hospital-{number}")).collect();
@@ -69,7 +69,7 @@ async fn fleets_share_one_budget_and_release_the_credentials_of_idle_tenants() -
     ensure!(again == [format!("{}.2", remembered[0])], "{again:?}");
 
     let other = pool(&lab, &slugs[5]).await?;
-    ensure!(back.is_closed() && !other.is_closed(), "the fleets do not share one budget");
+    ensure!(back.is_closed() && !other.is_closed(), "the clients do not share one budget");
 
     ehr.close().await;
     lab.close().await;

@@ -1,4 +1,4 @@
-//! Encodes and decodes the changes that the archive stores.
+//! Encodes and decodes the records of the archive, which is the registry's history of changes.
 //!
 //! The same encoding is used on disk, in a registry backup and between nodes.
 

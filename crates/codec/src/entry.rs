@@ -7,8 +7,8 @@ use rmp_serde::config::BytesMode;
 
 use crate::DecodeError;
 
-/// Encodes an entry. Hashes, salts and encrypted secrets are written as byte strings instead of arrays of numbers,
-/// which are slow to decode. Every release can decode both forms.
+/// Encodes an entry. Hashes, salts and encrypted secrets are written as byte strings, because arrays of numbers are
+/// slow to decode. Every release can decode both forms.
 pub fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     let mut bytes = crate::to_vec(entry, BytesMode::ForceAll)?;
     // The log's cache holds thousands of these buffers, and computes its size from their lengths. Any spare capacity

@@ -1,4 +1,4 @@
-//! Encodes and decodes log entries, the registry's `State` and the archive as MessagePack.
+//! Encodes and decodes the registry's Raft log entries, `State` and archive of changes as MessagePack.
 //!
 //! serde's generic code for a type is compiled again for each reader or writer type, and in each crate that calls it.
 //! For `State`, that code takes minutes to optimize. To compile it only once, this crate has one reader type, one

@@ -25,7 +25,8 @@ pub enum LeaderDecision {
     Committed(Committed),
     /// The leader refused the proposal without writing it.
     Refused(Refusal),
-    /// The caller must retry, for example because this node is not the leader. The entry may have been written.
+    /// The follower must send the proposal again, for example because the receiver is no longer the leader. The entry
+    /// may or may not have been written.
     Again,
 }
 

@@ -68,8 +68,8 @@ impl Error {
         if let Some(list) = list.filter(|_| !origins.contains_key(&self.key)) {
             self.key = list.to_owned();
         }
-        // If the key names a table, report where the table's first value was set. The table's own origin could name
-        // an environment variable that does not exist, because a variable sets only a single value.
+        // If the key names a table, report where the table's first value was set. The table's own origin may be
+        // misleading: it would be `APP_JOB` if the user had set `APP_JOB__EVERY`.
         let inside = format!("{}.", self.key);
         let first_inside = origins.iter().find(|(key, _)| key.starts_with(&inside));
         if let Some(origin) = first_inside.map(|(_, origin)| origin).or(origins.get(&self.key)) {

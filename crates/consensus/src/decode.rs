@@ -42,7 +42,7 @@ fn unknown(index: u64, bytes: &[u8], why: &str) -> String {
     )
 }
 
-/// The part of an entry that every release can decode, no matter which release wrote the entry.
+/// The fields of an entry that have the same format in every release.
 #[derive(Deserialize)]
 struct PartialEntry {
     #[serde(default)]
@@ -80,7 +80,7 @@ impl<'de> Visitor<'de> for VariantNameVisitor {
     }
 }
 
-/// The part of a State that every release can decode, no matter which release wrote the State.
+/// The fields of a `State` that have the same format in every release.
 #[derive(Deserialize)]
 pub(crate) struct PartialState {
     pub(crate) cluster: PartialCluster,
@@ -91,7 +91,7 @@ pub(crate) struct PartialCluster {
     pub(crate) version: u32,
 }
 
-/// Builds the error message for an undamaged `State` that another release wrote and this release cannot decode.
+/// Builds the error message for a `State` that is intact, but is in a format that this release cannot decode.
 pub(crate) fn unknown_state(cluster: &PartialCluster, why: &str) -> String {
     let why = why.split(", expected").next().unwrap_or_default();
     format!(

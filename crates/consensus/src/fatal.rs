@@ -54,8 +54,9 @@ impl Fatal {
         (self.0)(ExitKind::ForGood, why);
     }
 
-    /// Reports a failed disk operation. If disk space or file descriptors ran out, a restart can help: a starting node
-    /// has no open files, and frees space by deleting its ballast file.
+    /// Reports a failed disk operation. If disk space or file descriptors ran out, the exit status asks for a restart.
+    /// A restart closes all open files, and lets the node free space by deleting its ballast (a file that only
+    /// reserves space).
     pub fn raise_for(&self, what: &str, error: &io::Error) {
         let end = match files::is_wanting(error) {
             true => ExitKind::ForNow,

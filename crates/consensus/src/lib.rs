@@ -107,8 +107,8 @@ pub enum Unavailable {
 /// A handle to one node's Raft instance. Cheap to clone.
 ///
 /// The fields are behind a trait object to save compile time. To prove that a future is `Send`, the compiler visits
-/// every type that the future holds, but it does not look inside a trait object. For the same reason, the most
-/// frequently used methods return boxed futures.
+/// every type that the future holds, but it does not look inside a trait object. For the same reason, the most widely
+/// used methods return boxed futures.
 #[derive(Clone)]
 pub struct Consensus(Handle);
 
@@ -195,7 +195,7 @@ impl Consensus {
     /// The name of the lock file in the data directory.
     pub const LOCK: &str = data_dir::LOCK;
 
-    /// Fails if the directory is not this node's, is marked as unusable, or is locked by another process.
+    /// Fails if the directory belongs to another node, is marked as unusable, or is locked by another process.
     pub fn check_folder(data_dir: &std::path::Path, cluster: &str, node_id: u64) -> std::io::Result<()> {
         state_machine::divergence::check(data_dir)?;
         DataDirLock::take(data_dir, cluster, node_id).map(drop)
@@ -409,7 +409,7 @@ impl Consensus {
             let current = Leadership::of(&now);
             lead.send_if_modified(|known| known.renew(current));
             if metrics.changed().await.is_err() {
-                // An orderly shutdown cancels `stop` first.
+                // openraft has dropped its metrics channel. An orderly shutdown would have cancelled `stop` first.
                 if !self.0.stop.is_cancelled() {
                     self.0.fatal.raise("Raft stopped unexpectedly: it panicked");
                 }

@@ -14,7 +14,7 @@ fn cho_ray() -> Selector {
     Selector::domain("cho-ray.example").unwrap()
 }
 
-/// A service that is built like a production service, except that it uses the mock's fleet.
+/// Builds an ordinary axum service on top of the mocked `Fleet`.
 fn app(mock: &FleetMock) -> Router {
     let read = async |db: TenantDb| -> Result<String, Refused> {
         db.read().await?;

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The test in `clinic.rs` calls this function, so that both checks share one running fleet and service.
+/// This is not a `#[test]` of its own. The test in `clinic.rs` calls it, to avoid starting a second fleet and service.
 pub(crate) async fn scrapes_every_target(fleet: &Fleet, clinic: &Clinic) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     let found = Command::new(root.join("scripts/prometheus.sh")).arg("prometheus").output().await?;

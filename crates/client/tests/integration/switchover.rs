@@ -64,8 +64,8 @@ async fn reads_use_a_standby_and_pools_follow_a_switchover() -> Result<()> {
     };
     fleet.api().groups().manage_replication(request).await?;
 
-    // The client closes the old pool when its watch reports the election.
-    // From then on, calls wait for the new primary. That also applies to a client without a watch.
+    // The client closes the old pool when its watch stream reports the election. From then on, writes must wait for
+    // the new primary, even in a client that has no watch stream.
     tokio::time::timeout(TIMEOUT, old_pool.close_event()).await?;
     let unwatched = builder().watch(false).build()?;
     let ports = tokio::try_join!(write(&service), write(&unwatched))?;

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::support::*;
 
-/// The maximum number of claims that a node accepts in one call.
+/// The maximum number of claims (tenant names, such as slugs) that a node accepts in one call.
 const NODE_MAX: usize = 1_000;
 const REVISION: u64 = 9;
 
@@ -203,8 +203,9 @@ async fn failed_batch_does_not_affect_the_others() {
 async fn lagging_node_does_not_remove_cached_tenants() {
     let cluster = Cluster::new();
     let calls = AtomicUsize::new(0);
-    // The first response has an unknown age, so the second warm-up must call the node again.
-    // The second response is "not found" at an older revision, as a lagging node would send.
+    // The first response does not report its staleness. The client does not reuse such a response, so the second
+    // warm-up calls the node again. The second response is "not found" at an older revision, as a lagging node would
+    // send.
     let node = node(&cluster, move |claims| match calls.fetch_add(1, Ordering::SeqCst) {
         0 => {
             let mut first = answer(claims.into_iter().map(item).collect(), REVISION);

@@ -73,8 +73,7 @@ async fn warmed_up_tenants_resolve_after_the_last_node_stops() -> Result<()> {
         ensure!(warming.resolve(&domain).await?.server_ca_pem() == root);
     }
     fleet.node(1)?.stop().await?;
-    // Both tenants resolve from the cache: `bach-mai`, which was resolved after the warm-up, and `cho-ray`, which was
-    // not.
+    // Both tenants must resolve from the cache. For `cho-ray`, this is the first `resolve` call since the warm-up.
     for name in ["cho-ray", "bach-mai"] {
         let found = service.resolve(&domains(&[name])?[0]).await?;
         ensure!(found.slug() == name && found.write() == single.write());

@@ -86,7 +86,7 @@ fn durations_and_sizes_accept_a_unit_in_the_value_or_in_the_key() {
 }
 
 #[test]
-fn a_later_layer_sets_the_value_and_its_source_however_the_key_is_spelled() {
+fn a_later_layer_wins_even_if_it_spells_the_key_differently() {
     let file = "\u{feff}port = 7\r\nwebhook = 'hush'\npeers = ['::1', '::2']\n[job]\nevery_ms = 1\npause = '5s'\nreserve_mb = 1";
     let env = [
         ("APP_JOB__EVERY", "2h"),

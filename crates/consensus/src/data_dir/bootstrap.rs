@@ -17,8 +17,7 @@ use crate::log::LogStore;
 use crate::snapshot::SnapshotStore;
 use crate::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 
-/// The term and index of the log position at which the State is stored as a snapshot.
-/// The node starts as the leader of that term.
+/// The Raft term and log index of the initial snapshot. The node starts as the leader of that term.
 const TERM: u64 = 1;
 const INDEX: u64 = 1;
 
@@ -44,7 +43,7 @@ pub async fn plant(
     // errors to the caller.
     let mut log = LogStore::open(data_dir, sealer, Fatal::new(|_| {}))?;
     log.purge(at).await?;
-    // Flushing the vote also flushes the purge.
+    // `save_vote` syncs the log, which also makes the purge above durable.
     let vote =
         Vote { leader_id: openraft::impls::leader_id_adv::LeaderId { term: TERM, node_id }, committed: true };
     log.save_vote(&vote).await

@@ -8,7 +8,8 @@
 //! requests and vote responses carry the index saved for the receiver ─► if its log ends earlier, the receiver stops
 //! ```
 //! This check never stops a node that kept its data. A node reports only entries that it has both flushed and applied,
-//! and Raft never truncates those. Node ids are never reused, so a new node cannot inherit an old node's index.
+//! and Raft never truncates applied entries. Node ids are never reused, so a new node cannot inherit an old node's
+//! index.
 //!
 //! If a peer remembered an index that is too high, a healthy node would be stopped permanently. A follower therefore
 //! accepts the other nodes' indexes only from the leader, and only up to the commit index.
@@ -172,8 +173,9 @@ pub(crate) fn read(folder: &Path) -> io::Result<BTreeMap<u64, u64>> {
 impl Consensus {
     /// The highest index that is both applied and flushed on this node. Peers remember it, to detect a rollback.
     pub(crate) fn held(&self) -> u64 {
-        // Raft never truncates applied entries, but it may truncate entries that are flushed and not yet applied. So
-        // report at most the applied index, and read it before the flushed index.
+        // Report at most the applied index, because Raft may still truncate later entries, even flushed ones. Read
+        // the applied index first: otherwise the flushed index could refer to entries that were replaced between the
+        // two reads.
         let applied = self.published().applied_index;
         let upto = applied.min((self.0.flushed)());
         self.others().0.own.fetch_max(upto, Ordering::SeqCst);
@@ -188,9 +190,9 @@ impl Consensus {
 
     /// Records the indexes that the leader sent, and forgets nodes that are no longer members.
     pub(crate) fn hear_held(&self, reported: &[wire::Held], committed: u64) {
-        // An index above the commit index is invalid, so ignore it. Capping it at the commit index would be unsafe:
-        // the node that it describes may be lagging behind the commit index, and would then stop as if it had been
-        // rolled back.
+        // Ignore an index that is above the commit index, because it is invalid. Do not record the commit index in
+        // its place. The node in question may not have reached the commit index yet, and would then stop as if it had
+        // been rolled back.
         for one in reported.iter().filter(|one| one.index <= committed) {
             self.others().record_held(one.node, one.index, committed);
         }

@@ -24,8 +24,8 @@ impl Consensus {
 
     /// Rereads the log, at a rate of at most `bytes_per_second`.
     ///
-    /// Damage does not stop the running node, because its State is in memory. The damage is still reported, because
-    /// the node would refuse to load this log at its next start.
+    /// A damaged log does not stop the running node, which serves from its in-memory `State`. The damage is still
+    /// reported, because the node would refuse to load this log at its next start.
     pub async fn check_log(&self, bytes_per_second: u64) -> io::Result<()> {
         let (folder, damages) = (self.0.settings.data_dir.join("wal"), self.damages().clone());
         let (stop, sealer) = (self.0.stop.clone(), self.snapshots().sealer().clone());

@@ -1,7 +1,7 @@
 //! Detects a full disk, with hysteresis.
 
-/// The reserve is the free space below which the disk counts as full. It is capped at the disk's size divided by this
-/// number.
+/// The disk counts as full when its free space falls below a configured reserve. The reserve is capped at `1 /
+/// RESERVE_PART` of the disk's size.
 const RESERVE_PART: u64 = 8;
 
 #[derive(Debug)]

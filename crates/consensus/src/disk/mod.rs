@@ -68,8 +68,8 @@ pub(crate) struct DiskMonitor {
     settings: DiskSettings,
     data_dir: Arc<PathBuf>,
     inner: Arc<Mutex<Inner>>,
-    /// Open handles to old log files. They are kept outside `inner`, because a thread may block on disk I/O while it
-    /// holds their lock.
+    /// Open handles to old log files. This field has its own mutex, because the mutex is held during disk I/O, which
+    /// must not block the users of `inner`.
     old_log: Arc<Mutex<OldSegments>>,
 }
 
@@ -129,7 +129,8 @@ impl DiskMonitor {
     }
 
     /// Measures free space, and preallocates space for the log and the ballast.
-    /// Returns the log's purged files, which the caller must free.
+    /// Returns open handles to log files that were just purged. The caller must free their disk space with
+    /// `old_segments::free`.
     fn check(&self) -> io::Result<Vec<File>> {
         let disk = rustix::fs::statvfs(self.data_dir.as_path())?;
         let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);

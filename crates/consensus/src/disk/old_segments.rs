@@ -22,7 +22,7 @@ impl OldSegments {
         let (mut held, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
             mem::take(&mut self.0).into_iter().partition(is_there);
         for path in files {
-            // A file that cannot be opened is simply freed at once when it is unlinked.
+            // Failing to open a file is harmless. Its space is then freed in one step instead of gradually.
             if !held.contains_key(path)
                 && let Ok(file) = OpenOptions::new().write(true).open(path)
             {

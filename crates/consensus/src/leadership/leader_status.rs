@@ -46,8 +46,9 @@ impl Consensus {
     ///
     /// A hardware I/O error stops the node, because the disk may have lost other data too.
     ///
-    /// Any other failure is only logged, and repeated failures are logged once. Both files serve to detect that a
-    /// node's data directory was rolled back, so an outdated file merely weakens that detection.
+    /// Any other failure is only logged, and repeated failures are logged once. Continuing is safe, because the
+    /// watermark and the positions are used only to detect that a node's data was rolled back. An outdated file merely
+    /// weakens that detection.
     pub(crate) fn is_written(&self, what: &str, written: io::Result<()>, was_written: bool) -> bool {
         let Err(error) = written else { return true };
         if files::has_failed(&error) {
@@ -60,9 +61,9 @@ impl Consensus {
     }
 
     pub(crate) fn tell_once(&self) {
-        // Take the clock readings before reading the commit index. Each node computes the age of the status from these
-        // readings. So if this process is paused between the two steps, the status looks older than it is, which is
-        // safe.
+        // Read the clocks before the commit index. Each node computes the age of the status from these clock
+        // readings. If this process is paused between the two reads, the status looks older than it is. That is safe,
+        // whereas a status that looked too recent would not be.
         let (began, clocks) = (time::now(), self.0.freshness.clocks());
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let Some(status) = Leadership::of(&metrics).commit_status() else {

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_voters_clock_is_ignored() {
+    fn the_clock_of_a_removed_voter_is_ignored() {
         let at = Instant::now();
         let left = group(&[(2, TRUE), (3, TRUE)], at);
         left.group([1, 2, 4].into());

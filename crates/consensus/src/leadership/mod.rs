@@ -74,8 +74,8 @@ impl Leadership {
 
 /// The current leader.
 ///
-/// If a leader is removed from the cluster and then restarts, it still has its old vote for itself. openraft then
-/// wrongly reports to that node that it is the leader. This function returns `None` in that case.
+/// A leader that is removed from the cluster and then restarts still has its old vote for itself. On that node,
+/// openraft wrongly reports the node itself as `current_leader`. This function returns `None` in that case.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     let leads = metrics.state == openraft::ServerState::Leader;
     metrics.current_leader.filter(|leader| *leader != metrics.id || leads)

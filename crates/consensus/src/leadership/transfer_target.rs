@@ -13,7 +13,8 @@ use crate::{Consensus, DiskHealth};
 /// A voter that has not responded for this many election timeouts is not a candidate.
 const SILENT_ELECTIONS_MAX: u64 = 2;
 
-/// Picks the best candidate whose disk is not full. The map holds each candidate's last matched index.
+/// Picks the best candidate whose disk is not full. The map holds the last log index that each candidate has
+/// replicated.
 fn choose(transfer_candidates: &BTreeMap<u64, u64>, health: impl Fn(u64) -> DiskHealth) -> Option<u64> {
     let able = transfer_candidates.iter().filter(|(id, _)| !health(**id).full);
     let best = able.max_by_key(|(id, at)| (!health(**id).slow, **at));
@@ -35,7 +36,8 @@ impl Consensus {
         !self.disk().health_of(node).full
     }
 
-    /// The other voters that are not being removed and have responded recently, with their last matched indexes.
+    /// The other voters, each with the last log index that it has replicated. Omits voters that are being removed or
+    /// have not responded recently.
     pub(crate) fn transfer_candidates(&self) -> BTreeMap<u64, u64> {
         let timeout_ms = SILENT_ELECTIONS_MAX * self.0.settings.timing.election_max_ms;
         let (voters, published) = (self.voters(), self.published());

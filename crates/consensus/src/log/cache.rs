@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// The cache's size limit. It is about three times the amount of log that a briefly disconnected follower misses.
+/// The cache's size limit. A follower that is briefly disconnected falls behind by about a third of this size.
 const BYTES_MAX: usize = 12 << 20;
 const ENTRIES_MAX: usize = 15_000;
 

@@ -1,4 +1,5 @@
-//! `TenantInterceptor` gives each call its own tenant, or a status that explains the rejection.
+//! Tests that `TenantInterceptor` selects the right tenant for each call, or rejects the call with a status that says
+//! why.
 
 use std::sync::{
     Arc,

@@ -1,4 +1,5 @@
-//! `TenantLayer` gives each request its own tenant, or a response that explains the rejection.
+//! Tests that `TenantLayer` selects the right tenant for each request, or rejects the request with a response that
+//! says why.
 
 use std::{
     convert::Infallible,

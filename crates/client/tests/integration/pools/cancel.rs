@@ -1,5 +1,5 @@
-//! A caller may be cancelled at any await point. The next caller must see none of its session state, and the pool must
-//! not lose a connection.
+//! A caller may be cancelled at any await point. The cancelled caller's session state must not reach the next caller,
+//! and the pool must not lose a connection.
 //!
 //! ```text
 //! for k = 0, 1, 2, …: start a scenario, poll it k times, drop it ─► check that each tenant's next session is clean
@@ -201,7 +201,7 @@ async fn hospitals() -> Result<reeve_local::Fleet> {
     Ok(fleet)
 }
 
-/// Returns SQL that sets the tenant's current password again, with a lower SCRAM iteration count.
+/// Returns SQL that rehashes the tenant's current password with fewer SCRAM iterations.
 async fn short_proof(service: &Fleet, hospital: &str) -> Result<String> {
     let tenant = service.resolve(&Selector::domain(&domain(hospital))?).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
@@ -281,11 +281,11 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
                 }
             }
         }
-        // Two concurrent connections show that none of the budget was leaked.
+        // The budget is two connections. If both can be held at once, the cancelled call leaked none of it.
         let (one, two) = (HOSPITALS[polls % 3], HOSPITALS[(polls + 1) % 3]);
         let whole = async {
-            // Hold the first connection before asking for the second pool. A pool with no connection in use is idle,
-            // and opening the second pool may evict it.
+            // Acquire the first connection before asking for the second pool. Otherwise the first pool would be idle,
+            // and could be evicted.
             let _first = pool(&service, one).await?.acquire().await?;
             let _second = pool(&service, two).await?.acquire().await?;
             anyhow::Ok(())
@@ -294,15 +294,15 @@ async fn no_connection_budget_is_leaked(fleet: &reeve_local::Fleet) -> Result<()
     }
     eprintln!("opening a session: {least} to {most} awaits, cancelled at {} of them", left.len() - 1);
     ensure!((0..least).all(|polls| left.contains(&polls)), "{least} awaits: {left:?}");
-    // Check `most` here, because `least` can be very small on a busy machine.
-    // There, many responses arrive before they are awaited, and those awaits are not counted.
+    // Check `most`, not `least`. On a busy machine, many responses arrive before they are awaited, so `least` can be
+    // very small.
     ensure!(most > 10, "a connection was opened with only {most} awaits");
     service.close().await;
     Ok(())
 }
 
-/// Cancels more `resolve` calls than the concurrency limit allows at once.
-/// If cancelled calls leaked their permits, the later calls would block.
+/// Each `resolve` call that reaches the registry holds a semaphore permit. This check cancels more calls than there
+/// are permits. If cancelled calls leaked their permits, the later calls would block.
 async fn cancelled_resolve_blocks_no_later_one(fleet: &reeve_local::Fleet) -> Result<()> {
     let service = service(fleet, Limits::default(), false).await?;
     let mut given_up = 0;

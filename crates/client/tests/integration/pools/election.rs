@@ -98,8 +98,8 @@ async fn pools_leave_a_frozen_or_dead_primary_and_never_write_to_a_standby() -> 
     ensure!(pool.connect_options().get_port() == new.port);
     drop((frozen, sessions));
 
-    // Kill both servers. sqlx keeps retrying a refused connection until the pool's timeout.
-    // The next election must end that wait early.
+    // Kill both servers. sqlx would keep retrying the refused connection until the pool's timeout. When the client
+    // learns of the next election, the caller must fail at once instead.
     old.kill();
     new.kill();
     let mut connecting = Box::pin(pool.acquire());

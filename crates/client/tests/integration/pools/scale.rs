@@ -28,7 +28,7 @@ async fn each_tenant_gets_its_own_session_with_ten_times_more_tenants_than_conne
     ensure!(seen.sessions_max <= CONNECTIONS, "{} sessions", seen.sessions_max);
     ensure!(seen.served.len() + seen.exhausted == calls as u64);
     ensure!(seen.served.len() > 0);
-    // There were far more tenants than the budget has pools for, so pools were evicted.
+    // The budget has room for only `pools_max` pools. Far more tenants were served, so pools must have been evicted.
     let pools_max = CONNECTIONS / 2;
     ensure!(seen.tenants > 2 * pools_max, "{} tenants", seen.tenants);
     let shown = metrics(&registry)?;
@@ -44,7 +44,7 @@ async fn each_tenant_gets_its_own_session_with_ten_times_more_tenants_than_conne
     ensure!(resets > Some(0.0), "{resets:?}");
 
     crowd.fleet.close().await;
-    ensure!(server.open_sessions()? == 0, "a session stayed open after the fleet closed");
+    ensure!(server.open_sessions()? == 0, "a session stayed open after Fleet::close");
     Ok(())
 }
 
@@ -74,7 +74,7 @@ async fn long_held_session_does_not_block_the_eviction_of_another_pool() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Result<()> {
+async fn active_callers_survive_a_credential_rotation_when_the_budget_is_used_up() -> Result<()> {
     let server = Server::start(&Cluster::new(), 20).await?;
     server.populate(3, 1).await?;
     let limits = Limits {
@@ -99,7 +99,7 @@ async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Resu
     let at_work = (first.begin().await?, second.begin().await?);
     used(&resting).await?;
 
-    // Tenant 0 needs a new pool for its new credential. To make space, the fleet evicts the idle pool.
+    // Tenant 0 needs a new pool for its new credential. To make space, the client evicts the idle pool.
     // Tenant 0's old pool is still in use, and stays open.
     rotate(0, 10);
     let successor = pool(0).await?;
@@ -108,7 +108,7 @@ async fn credential_rotation_with_a_full_budget_fails_no_active_caller() -> Resu
     at_work.0.commit().await?;
     used(&first).await?;
 
-    // Tenant 1 needs a new pool too. The only idle pool is tenant 0's old pool, so the fleet evicts that pool.
+    // Tenant 1 needs a new pool too. The only idle pool is tenant 0's old pool, so the client evicts that pool.
     rotate(1, 11);
     let on_next = pool(1).await?.begin().await?;
     ensure!(first.is_closed() && !second.is_closed() && !successor.is_closed());

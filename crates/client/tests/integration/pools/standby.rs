@@ -88,14 +88,14 @@ async fn reads_go_to_an_available_standby_and_writes_to_the_primary() -> Result<
 async fn has_ended(polls: usize, tenant: v1::Resolution, [standby, primary]: [u16; 2]) -> Result<bool> {
     // The budget allows one connection to each server.
     let limits = Limits { connections_max: 2, connections_per_pool_max: 1, ..Limits::default() };
-    // Use a new fleet each time, so that the read must probe the standby and log in.
+    // Use a new client each time, so that the read must probe the standby and log in.
     let (fleet, feed) = stand::with_pools(limits, PASSWORD.to_owned());
     feed.list([tenant], 9);
     let outcome = cancelled_after(polls, port(&fleet, Access::Read)).await;
 
     let reads = pool(&fleet, Access::Read).await?;
     let writes = pool(&fleet, Access::Write).await?;
-    // Two concurrent connections show that none of the budget was leaked.
+    // If both connections can be held at once, the cancelled read leaked none of the budget.
     let both = (reads.acquire().await?, writes.acquire().await?);
     let led = [&reads, &writes].map(|pool| pool.connect_options().get_port());
     ensure!(led == [standby, primary], "later calls went to {led:?}");

@@ -1,4 +1,5 @@
-//! While an online move switches a tenant to its new group, the client holds calls instead of failing them.
+//! While an online move switches a tenant to its new group, the client makes calls wait instead of failing them. This
+//! pause is called a hold.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::support::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A call finishes within this time unless the client is holding it.
+/// Outside a hold, a call finishes within this time.
 const A_WHILE: Duration = Duration::from_millis(300);
 
 fn at(server: &Server, placement_number: u64, mod_revision: u64) -> v1::Resolution {
@@ -46,7 +47,7 @@ async fn wait_idle(pool: &PgPool, count: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_wait_for_a_switch_and_then_reach_the_group_that_has_the_tenant() -> Result<()> {
-    // The servers have different CAs, like a managed server and an external one.
+    // The servers have different CAs, as in a move between Reeve's own servers and a hosting provider's.
     let source = Server::start(&Cluster::new(), 20).await?;
     let target = Server::start(&Cluster::new(), 20).await?;
     tokio::try_join!(source.populate(1, 1), target.populate(1, 1))?;

@@ -28,7 +28,7 @@ fn api(cluster: &Cluster, nodes: &[String]) -> Api {
 async fn dead_node_is_skipped() {
     let cluster = Cluster::new();
     let alive = cluster.node(1, whoami()).await;
-    // Each client starts with a random node. Use several clients, so that some are likely to start with a dead node.
+    // Each client picks a random node to call first. Use several clients, so that some are likely to pick a dead node.
     for _ in 0..6 {
         let api = api(&cluster, &[dead().await, alive.addr(), dead().await]);
         for _ in 0..5 {
@@ -43,7 +43,7 @@ async fn dead_node_is_skipped() {
 async fn later_reads_avoid_a_node_that_timed_out() {
     let cluster = Cluster::new();
     let (alive, frozen) = (cluster.node(1, whoami()).await, cluster.node(2, frozen()).await);
-    // Each client starts with a random node. Create new clients until one of them calls the frozen node.
+    // Each client picks a random node to call first. Create new clients until one of them picks the frozen node.
     while frozen.calls() == 0 {
         let api = api(&cluster, &[alive.addr(), frozen.addr()]);
         for _ in 0..6 {

@@ -49,7 +49,8 @@ fn uncached_selector() -> Selector {
     Selector::slug("never-asked").unwrap()
 }
 
-/// A node that responds at once. While `hangs` is set, it reports each request and waits for `go_on` instead.
+/// A node that normally responds at once. While `hangs` is set, it signals each request on `requests`, and responds
+/// only after `go_on` is notified.
 struct HangingNode {
     node: Node,
     hangs: Arc<AtomicBool>,
@@ -94,8 +95,8 @@ impl HangingNode {
     }
 }
 
-/// Starts two nodes and resolves once, so that the fleet prefers one of them. Then makes that node hang.
-/// Returns the fleet, the hanging node and the healthy node.
+/// Starts two nodes and resolves once, so that the client prefers one of them. Then makes that node hang. Returns the
+/// client, the hanging node and the healthy node.
 async fn first_hangs(cluster: &Cluster, says: [v1::ResolveResponse; 2]) -> (Fleet, HangingNode, HangingNode) {
     let [one, two] = says;
     let one = HangingNode::new(cluster, 1, one).await;
@@ -170,7 +171,7 @@ async fn older_response_from_the_second_node_is_ignored() {
     // One node is lagging, and still resolves the slug to its previous tenant.
     let (new, old) = (answer("t_00000000000b", 100), answer("t_00000000000a", 90));
     let (one, two) = (HangingNode::new(&cluster, 1, new).await, HangingNode::new(&cluster, 2, old).await);
-    // Each fleet starts with a random node. Repeat until a fleet starts with the up-to-date node.
+    // Each new client picks a random node to call first. Repeat until a client picks the up-to-date node.
     loop {
         let fleet = fleet(&cluster, &[&one.node, &two.node]);
         let before = one.node.calls();
@@ -213,7 +214,7 @@ async fn rate_limit_from_the_second_node_does_not_end_a_hedged_call() {
     let (ask, mut requests) = mpsc::unbounded_channel();
     let handler: Handler = Arc::new(move |_, message| {
         let key = v1::ResolveRequest::decode(message).unwrap().claim.unwrap().key;
-        // "Not found" tells the loop below that a fleet started with this node.
+        // The loop below needs a client that prefers the other node. It discards any client that gets this "not found".
         let status = match key.as_str() {
             "cho-ray" => reeve_proto::error::status(v1::ErrorReason::TenantNotFound, "nobody", &[]),
             _ => {

@@ -166,7 +166,8 @@ impl CallerStats {
     }
 }
 
-/// Draws a tenant from a Zipf distribution with exponent 1. The busy tenants' numbers are spread over the whole range.
+/// Draws a tenant from a Zipf distribution with exponent 1. The ranks are shuffled, so that the busiest tenants do not
+/// have consecutive numbers.
 fn draw(tenants: usize, chance: &mut u64) -> usize {
     *chance ^= *chance << 13;
     *chance ^= *chance >> 7;

@@ -1,4 +1,4 @@
-//! Helpers for cancelling a future at each await, and a SCRAM verifier that makes a login need fewer awaits.
+//! Helpers for tests that cancel a future at each of its await points.
 
 use std::{
     future::{Future, poll_fn},
@@ -47,7 +47,7 @@ pub async fn awaits<T>(future: impl Future<Output = Result<T>>) -> Result<usize>
     Ok(count)
 }
 
-/// A SCRAM verifier for the password, with few iterations.
+/// A SCRAM verifier for the password. It uses few iterations, so that a login has few await points.
 pub fn verifier(password: &str) -> String {
     let (salt, mut salted) = (b"as good as any", [0; 32]);
     let password = password.as_bytes();

@@ -160,8 +160,9 @@ impl Server {
         }
     }
 
-    /// The number of TCP sessions that are open at the same time. The kernel's table is not read atomically, so only
-    /// sessions that appear in two consecutive readings are counted.
+    /// The number of open TCP connections to the server. Reading `/proc/self/net/tcp` is not atomic, and could count
+    /// both a closed connection and its replacement. So this reads the file twice, and counts only the connections
+    /// that appear both times.
     pub fn open_sessions(&self) -> Result<usize> {
         let (before, after) = (self.sighted()?, self.sighted()?);
         Ok(before.intersection(&after).count())

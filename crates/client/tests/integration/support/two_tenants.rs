@@ -17,8 +17,8 @@ use super::{Cluster, Handler, Node, frame, one};
 pub const CHO_RAY: &str = "t_000000000001";
 pub const CHARITE: &str = "t_000000000002";
 
-/// A registry with two active tenants, each with several claims.
-/// In addition, `asleep.example` resolves to a suspended tenant, and the lookup of `down.example` fails.
+/// A registry with two active tenants, which can be selected by domain, header or slug. In addition, `asleep.example`
+/// resolves to a suspended tenant, and the lookup of `down.example` fails.
 fn registry() -> Handler {
     Arc::new(|path, message| {
         let path = path.to_owned();
@@ -64,7 +64,8 @@ impl Verify for SlugVerifier {
     }
 }
 
-/// A fleet that uses the scripted registry. The fleet has no watch, so it looks up each uncached tenant.
+/// A `Fleet` client that uses the scripted registry. Its watch stream is off, so its cache starts empty and fills only
+/// through lookups.
 pub struct TwoTenants {
     pub fleet: Fleet,
     _node: Node,

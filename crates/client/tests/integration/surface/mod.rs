@@ -12,7 +12,7 @@ use walk::{PublicItem, named, shown, sources, spelled_out, words};
 const LISTED: &str = include_str!("../../surface/api.txt");
 /// Public types that callers construct themselves, and that therefore cannot be `#[non_exhaustive]`.
 const CLOSED: [&str; 6] = ["Access", "Head", "Issuer", "Limits", "Peer", "Verified"];
-/// Impls that connect types outside `grpc` to tonic. Only a caller that already uses tonic can depend on them.
+/// These impls may mention tonic outside the `grpc` module, because they matter only to callers that already use tonic.
 const TONIC_IMPLS: [&str; 3] = [
     "impl From<Status> for Error",
     "impl From<Refused> for Status",
@@ -73,8 +73,9 @@ fn alias(one: &PublicItem) -> Option<(&str, &str)> {
     names.split_once(" = ").filter(|_| attributes.contains("#[deprecated"))
 }
 
-/// Replaces a renamed type's new name with its old name, if a deprecated alias for the old name exists.
-/// A rename then changes no existing line of the listing, and only adds a line for the alias.
+/// If a type was renamed and its old name remains as a deprecated alias, the listing keeps using the old name. This
+/// function substitutes the old names in `line`. Such a rename therefore only adds one line to the listing, for the
+/// alias.
 fn with_old_names(line: String, aliases: &[(&str, &str)]) -> String {
     if line.contains("#[deprecated") {
         return line;

@@ -71,8 +71,8 @@ pub fn named(names: &BTreeSet<String>, sources: &BTreeMap<String, String>) -> Ve
     all
 }
 
-/// Expands the calls of a file's own macros by substituting `$name`, and prepends the expansions to the file's text.
-/// The scan needs this to find the counter and id types, which such macros define.
+/// Expands the macros that a file defines and calls, and prepends the expansions to the file's text. Only `$name` is
+/// substituted. This lets the scan find macro-generated types, such as ids and counters.
 pub fn spelled_out(text: &str) -> String {
     let mut made = String::new();
     for rest in text.split("macro_rules! ").skip(1) {

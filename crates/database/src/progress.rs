@@ -1,5 +1,5 @@
-//! Tracks the progress of a long step. Heartbeats report the progress. Whenever the step makes progress, its deadline
-//! is extended.
+//! Tracks the progress of a long-running step of an operation. The agent's heartbeats report the progress. Whenever
+//! the step makes progress, its deadline is extended.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Collects the names that [`Allowlist`] may show in an error: those in the catalog, and those in the SQL that failed.
+//! Collects the names that may stay visible when a PostgreSQL error is redacted; see [`Allowlist`]. The names come
+//! from the catalog, and from the SQL that failed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

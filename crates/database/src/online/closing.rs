@@ -20,8 +20,8 @@ use crate::server::{Server, Statement};
 /// revoked on purpose.
 pub const MARK: &str = "reeve: closed for a move";
 
-/// The backends that are logging in to the databases `$1`. `pg_stat_activity` does not show them yet, so they are found
-/// by their lock on the database. A backend takes that lock before it checks `CONNECT`.
+/// Lists the backends that are logging in to the databases `$1`. `pg_stat_activity` does not show such a backend yet,
+/// so the query looks for the backend's lock on the database. A backend takes that lock before it checks `CONNECT`.
 pub const LOGGING_IN: &str = "SELECT l.pid FROM pg_locks l JOIN pg_database d ON d.oid = l.objid \
     WHERE l.locktype = 'object' AND l.classid = 'pg_database'::regclass AND l.mode = 'RowExclusiveLock' \
     AND l.pid IS NOT NULL AND d.datname::text = ANY ($1) \
@@ -109,7 +109,8 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
         }
         if began.elapsed() >= LOGIN_MAX {
             let end = sqlx::query("SELECT pg_terminate_backend(pid) FROM unnest($1::int4[]) AS pid");
-            // The account may be unable to end a superuser's login. The `ENDING_MAX` timeout above then applies.
+            // Ignore errors: the admin account may be unable to terminate a superuser's backend. The loop then fails
+            // after `ENDING_MAX`.
             let _ = end.bind(&starting).execute(server).await;
         }
     }
@@ -118,8 +119,8 @@ pub async fn end_sessions(server: &Server, tenant: &TenantId) -> Result<(), Erro
 /// Fails if a person is connected to the tenant's database as the superuser. Neither closing nor freezing the tenant
 /// would stop that session's writes. This check is for servers that the agent runs itself.
 ///
-/// Ending the session would not help, because psql reconnects. An emergency session that begins later is refused;
-/// see [`is_moving_query`].
+/// Ending the session would not help, because psql reconnects. `reeve-agent psql` refuses to open a new session once
+/// the tenant is closed or frozen; see [`is_moving_query`].
 pub async fn refuse_emergency_session(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     // Do not look for the `application_name` that emergency sessions use, because a person can change that setting.
     // Instead, count every superuser session whose `application_name` lacks the agent's mark.

@@ -30,8 +30,8 @@ use crate::progress::Progress;
 
 /// The error code for a copy that differs from its source.
 pub(super) const DIFFERS: &str = "COPY_DIFFERS";
-/// The maximum size of a list in a report line. The entire line is truncated at 400 bytes when it is stored with the
-/// operation.
+/// The maximum size of a list in a report line. It leaves room for the rest of the line, because an operation stores
+/// only the first 400 bytes of each line.
 pub(super) const LIST_BYTES_MAX: usize = 300;
 
 /// The maximum number of attempts to compare a table that keeps being truncated.
@@ -45,8 +45,9 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
 const IS_REWRITTEN: &str =
     "SELECT relfilenode IS DISTINCT FROM pg_relation_filenode(oid) FROM pg_class WHERE oid = $1::bigint::oid";
 
-/// Text replacements for the query that reads the definitions. They make the query ignore properties that a move
-/// changes or copies later, and properties that differ between PostgreSQL versions.
+/// Text replacements for the query that reads the object definitions. They make the query ignore properties that are
+/// expected to differ. A move changes some of these properties and copies others later. The rest depend on the
+/// PostgreSQL version.
 const ALWAYS: [(&str, &str); 6] = [
     ("'_reeve', '_reeve_agent'", "'_reeve', '_reeve_agent', '_reeve_move'"),
     ("concat(r.relpersistence, r.replica_identity)", "r.relpersistence::text"),
@@ -58,8 +59,8 @@ const ALWAYS: [(&str, &str); 6] = [
         "FROM pg_cast WHERE oid >= 16384 AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'i')",
     ),
 ];
-/// Further replacements for an import. They make the query ignore owners and the roles that policies name, because an
-/// import replaces both with the tenant's roles.
+/// Further replacements for an import. They make the query ignore object owners and the roles in row security
+/// policies, because an import replaces both with the tenant's roles.
 const OF_IMPORT: [(&str, &str); 2] = [
     ("WHERE rolname = left(current_database(), 14)", "WHERE false"),
     ("unnest(p.polroles)::regrole::text", "''::text"),
@@ -234,8 +235,8 @@ async fn pair(
     Ok(pairs)
 }
 
-/// The published tables, which are the ones to compare. Reeve's own schema is left out, because the restore writes the
-/// migration ledger there, and no migration changes it during a move.
+/// Lists the tables to compare: the published tables, except those in the schema `_reeve`. That schema holds the
+/// migration ledger. The restore writes the copy's ledger itself, and no migration changes the ledger during a move.
 async fn published(session: &mut PgConnection) -> Result<Vec<Relation>, Error> {
     let mut published = tables::list(session).await?.published;
     published.retain(|table| table.schema != "_reeve");
@@ -259,9 +260,9 @@ async fn open_snapshots<S: Switch>(
     // Use a random name, because the slot of a cancelled attempt may still exist.
     let name = format!("{}_{:08x}", monitor.source.name(), rand::random::<u32>());
     let mut connection = monitor.source.replication().await?;
-    // The copy must not advance beyond the slot's position. That position is unknown until the slot exists, but it
-    // cannot be earlier than the current flush LSN. So while the slot is being created, apply changes only up to that
-    // LSN.
+    // The source's snapshot will be at the new slot's position, so the copy must not advance beyond that position.
+    // The position is unknown until the slot exists, but it cannot be earlier than the current flush LSN. So while
+    // the slot is being created, apply changes only up to the current flush LSN.
     let before = monitor.flushed().await?;
     monitor
         .reporter

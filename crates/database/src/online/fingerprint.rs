@@ -13,7 +13,8 @@ pub const SCHEMA_CHANGED: &str = "SCHEMA_CHANGED_DURING_MOVE";
 
 const FINGERPRINT: &str = include_str!("fingerprint.sql");
 
-/// A hash for each kind of object, such as "a column". Only fingerprints from the same server can be compared.
+/// Maps each kind of object, such as "a column", to a hash of all objects of that kind. Only fingerprints from the
+/// same server can be compared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(BTreeMap<String, String>);
 

@@ -34,8 +34,8 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 
 const READ_ONLY: &str = "25006";
 
-/// Terminates the WAL sender that holds the slot. That sender may still be running if the source has not noticed that
-/// the earlier connection was cut.
+/// Terminates the WAL sender that holds the slot. The sender of an earlier connection may still be running, if the
+/// source has not noticed that the connection was lost.
 const END_SENDER: &str =
     "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1";
 
@@ -101,8 +101,8 @@ pub async fn run(follow: Follow, switch: &mut impl Switch) -> Result<Vec<String>
     }
 }
 
-/// Returns the root cause of an error, or else the error itself. A schema change on the source often shows up first as
-/// a change that cannot be applied, or as a difference between the copy and the source.
+/// Checks whether the source's schema has changed, and if so returns that error instead of `error`. A schema change
+/// often shows up first as another error: a row change cannot be applied, or the copy differs from the source.
 async fn cause_of(source: &Source, error: Error) -> Error {
     let Ok(mut admin) = source.admin().await else {
         return error;

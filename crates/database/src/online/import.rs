@@ -9,11 +9,11 @@ pub const START: u8 = b'S';
 /// Begins a progress report. The rest is a `MoveProgress`.
 pub const PROGRESS: u8 = b'P';
 /// Begins the last message, which reports that the source is closed and the copy is complete. The rest is lines of
-/// text that list what the client has verified.
+/// text that list what the CLI has verified.
 ///
-/// The agent's step cannot succeed without this message. Until the client has sent it, the client may therefore safely
-/// reopen the source.
+/// The agent's step cannot succeed without this message, so the copy cannot go live before it is sent. Until then, the
+/// CLI can safely reopen the source.
 pub const DONE: u8 = b'D';
 
-/// The step's error code if the client disconnects before it sends [`DONE`].
+/// The step's error code if the CLI disconnects before it sends [`DONE`].
 pub const INTERRUPTED: &str = "IMPORT_INTERRUPTED";

@@ -1,7 +1,7 @@
 //! Manages the temporary login role with which a move writes the source's changes to the copy.
 //!
-//! The role is named after the copy's database, and has the privileges of the tenant's own roles. A restore switches
-//! to the tenant's owner role with `SET ROLE`. This role's sessions do not, because they would then lose `BYPASSRLS`.
+//! The role is named after the copy's database, and has the privileges of the tenant's own roles. Unlike a restore, a
+//! move does not switch to the tenant's owner role with `SET ROLE`, because the session would then lose `BYPASSRLS`.
 
 use std::time::Duration;
 
@@ -30,13 +30,13 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1 AND
 const END_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
     WHERE usename = $1 AND usesysid IN {our_roles}";
 
-/// The settings to put on the role, limited to those that the account can set. The isolation checks allow the same
-/// list.
+/// Lists the settings to put on the role, except any that the admin account cannot set. The isolation checks have a
+/// matching list of allowed settings.
 ///
-/// If an autovacuum blocks a statement, PostgreSQL cancels the autovacuum only after `deadlock_timeout`. Clients may
-/// be paused during that wait, so the timeout is low. `pgaudit.role` is empty because the source has already audited
-/// each write. `transaction_timeout` is set here and not as a connection option, because servers before 17 would
-/// reject that option.
+/// - `deadlock_timeout` is low, because PostgreSQL waits that long before it cancels an autovacuum that blocks a
+///   statement. The tenant's clients may be paused during that wait.
+/// - `pgaudit.role` is empty, because the source has already audited each write.
+/// - `transaction_timeout` is set here, because servers before 17 would reject it as a connection option.
 const OPTIONAL_SETTINGS: &str = "SELECT format('%s = %L', name, value) \
     FROM (VALUES ('deadlock_timeout', '20ms'), ('pgaudit.role', ''), ('transaction_timeout', '0')) AS s (name, value) \
     WHERE CASE name WHEN 'transaction_timeout' THEN current_setting(name, true) IS NOT NULL \

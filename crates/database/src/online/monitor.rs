@@ -80,7 +80,7 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
         }
     }
 
-    /// The end of the WAL that the source can send now.
+    /// The source's flush LSN. The source can send WAL only up to this position.
     pub(super) async fn flushed(&mut self) -> Result<u64, Error> {
         let lsn: i64 = sqlx::query_scalar(FLUSHED).fetch_one(&mut self.admin).await?;
         Ok(lsn.unsigned_abs())
@@ -169,8 +169,8 @@ impl<'a, 'b, S: Switch> Monitor<'a, 'b, S> {
     }
 }
 
-/// Runs `work` and then sets the flag, so that a concurrent loop can stop by itself instead of being cancelled inside a
-/// statement.
+/// Runs `work`, and then sets `is_done`. The flag lets a concurrent loop stop by itself, instead of being cancelled in
+/// the middle of an SQL statement.
 async fn finish<T>(work: impl Future<Output = Result<T, Error>>, is_done: &AtomicBool) -> Result<T, Error> {
     let result = work.await;
     is_done.store(true, Ordering::Relaxed);

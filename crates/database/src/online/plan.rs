@@ -37,8 +37,8 @@ const OBSTACLES: &str = "SELECT what FROM pg_roles, LATERAL (VALUES
             'the source has fewer than two free WAL senders; raise max_wal_senders'),
         (to_regnamespace('_reeve_move') IS NOT NULL, 'the schema _reeve_move is reserved for Reeve; rename yours')
     ) AS checks (is_obstacle, what) WHERE rolname = current_user AND is_obstacle";
-/// The size of the database, and the size of the data that is copied during the pause. Measuring an exclusively locked
-/// relation would block, so the query uses the planner's estimate for such a relation.
+/// Returns the size of the database, and the size of the data that is copied during the pause. If a relation is locked
+/// exclusively, the query uses the planner's size estimate, because reading the real size would block.
 const SIZES: &str = "SELECT pg_database_size(current_database()), (
     SELECT coalesce(sum(CASE WHEN oid IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock')
         THEN relpages::bigint * current_setting('block_size')::bigint ELSE pg_total_relation_size(oid) END), 0)::bigint

@@ -1,5 +1,9 @@
-//! The state that a move stores in its copy: the position in the source's WAL, which applier may write, and whether the
-//! copy is complete. The state is updated in the same transaction as the rows.
+//! Reads and writes the state that a move stores in its copy of the database. The state consists of:
+//! - the position in the source's WAL that the copy has reached;
+//! - the token of the applier that is allowed to write;
+//! - a flag for whether the copy is complete.
+//!
+//! The state is updated in the same transaction as the copy's rows.
 //!
 //! Never read this state as the admin account. The move's temporary login owns the table, and tenant code runs as that
 //! login. Such code could replace the table with a view, whose functions would then run with the admin's privileges.

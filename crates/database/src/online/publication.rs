@@ -96,7 +96,8 @@ pub async fn create(source: &Source, progress: &Progress) -> Result<Vec<v1::Repl
     let name = source.checked_name()?;
     let mut session = source.admin().await?;
     execute(&mut session, EXCLUDE_OTHERS.to_owned()).await?;
-    // Refuse if another move has a publication: its cleanup would remove identities that this move relies on.
+    // Refuse if another move has a publication. That move's cleanup would reset replica identities that this move
+    // relies on.
     let existing = list(source, &mut session).await?;
     if let Some((other, _)) = existing.iter().find(|(other, _)| other != name) {
         let why =
@@ -166,16 +167,18 @@ pub async fn remove(source: &Source) -> Result<(), Error> {
     remove_in(source, &mut source.admin().await?).await
 }
 
-/// Like [`remove`], but keeps the slot. The caller passes an open admin session, because a closed source refuses new
-/// sessions. That session holds an advisory lock until it ends. Meanwhile, other sessions cannot create or remove a
-/// move's publication.
+/// Like [`remove`], but keeps the slot. The caller passes an admin session that is already open, because the source
+/// may have been closed to new connections.
+///
+/// This function takes an advisory lock, which `session` holds until it disconnects. Until then, other sessions cannot
+/// create or remove a move's publication.
 pub async fn remove_in(source: &Source, session: &mut PgConnection) -> Result<(), Error> {
     let name = source.checked_name()?;
     execute(session, EXCLUDE_OTHERS.to_owned()).await?;
     let Some(record) = read(source, session).await? else {
         return Ok(());
     };
-    // The publication is dropped last, because its comment records what is left to do.
+    // The publication is dropped last, because its comment lists the replica identities to restore.
     execute(session, publish_nothing(name)).await?;
     put_back(session, &record.identities).await?;
     execute(session, format!("DROP PUBLICATION {name}")).await
@@ -318,8 +321,8 @@ async fn leave_polled_stream(session: &mut PgConnection, oid: i64, table: &str) 
     }
 }
 
-/// Begins a transaction with a script that locks one table. Returns false, with no open transaction, if another session
-/// holds the lock.
+/// Begins a transaction and runs `script`, which locks `table`. If another session holds a conflicting lock, rolls
+/// back and returns false.
 async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> Result<bool, Error> {
     // An asynchronous commit is enough, because a later commit flushes the WAL.
     let begin =
@@ -328,9 +331,9 @@ async fn try_locking(session: &mut PgConnection, table: &str, script: &str) -> R
     if run_unless_locked(session, attempt.clone()).await? {
         return Ok(true);
     }
-    // The blocker may be autovacuum, which PostgreSQL cancels once a session has waited long enough for its lock. Do
-    // that waiting with a `SHARE UPDATE EXCLUSIVE` lock, which blocks no reads or writes. Release that lock before
-    // retrying, because upgrading a lock can deadlock.
+    // The blocker may be autovacuum. PostgreSQL cancels an autovacuum that has blocked a lock request for
+    // `deadlock_timeout`. To trigger that, request a `SHARE UPDATE EXCLUSIVE` lock, which blocks no reads or writes.
+    // Release the lock before retrying the script, because upgrading a lock can deadlock.
     let cancel_vacuum =
         format!("{}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; COMMIT", begin(VACUUM_TIMEOUT));
     Ok(run_unless_locked(session, cancel_vacuum).await? && run_unless_locked(session, attempt).await?)

@@ -97,8 +97,9 @@ pub async fn begin(source: &Source, is_temporary: bool) -> Result<Start, Error> 
 /// as empty.
 ///
 /// The function never waits for a lock. Waiting could cause a deadlock, which PostgreSQL may resolve by cancelling the
-/// tenant's statement. Materialized views need no lock, because a view that is refreshed meanwhile is copied again at
-/// the switch.
+/// tenant's statement.
+///
+/// Materialized views need no lock. If a view is refreshed during the move, it is copied again at the end of the move.
 async fn lock_in_snapshot(
     session: &mut PgConnection,
     snapshot_id: &str,

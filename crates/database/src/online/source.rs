@@ -28,7 +28,7 @@ const FOREIGN_SETTINGS: [(&str, &str); 4] = [
     ("row_security", "off"),
 ];
 
-/// A tenant's database on the agent's server, or any database on a foreign one. Cheap to clone.
+/// A tenant's database on the agent's server, or any database on a foreign server. Cheap to clone.
 #[derive(Clone)]
 pub struct Source {
     place: Place,

@@ -26,12 +26,13 @@ pub(super) struct Stream {
     applier: Applier,
     /// Every transaction that committed before this position has been passed to the applier.
     reached: u64,
-    /// The position that the target has stored.
+    /// The source's WAL position up to which the target has committed the changes.
     stored: u64,
     is_in_transaction: bool,
     /// The `Begin` message of a transaction that was not applied, because it commits at or after the caller's `limit`.
     held_back: Option<Bytes>,
-    /// The messages since `stored`, each prefixed by its length. `None` if they exceeded [`KEPT_BYTES_MAX`].
+    /// The messages that the target has not committed yet, each prefixed by its length. `None` if they exceeded
+    /// [`KEPT_BYTES_MAX`].
     unstored: Option<BytesMut>,
     /// The last `Relation` message of each table. A new applier needs them, and the source does not repeat them.
     relations: BTreeMap<u32, Bytes>,

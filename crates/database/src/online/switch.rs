@@ -1,9 +1,11 @@
-//! The switch at the end of a move: asks the clients to pause (the hold), closes the source, and completes the copy.
+//! Performs the switch at the end of a move. The switch asks the clients to pause, closes the source database to new
+//! sessions, and completes the copy. The request to pause is called the hold.
 //!
 //! ```text
 //! hold ─► wait for open transactions ─► close ─► check the schema ─► apply to the end ─► remainder ─► complete
 //! ```
-//! Closing the source is what makes the switch safe. The hold only protects clients from errors.
+//! No write is lost even if a client ignores the hold, because the source is closed before the last changes are
+//! copied. The hold only protects clients from errors.
 
 use std::time::Duration;
 
@@ -23,16 +25,18 @@ use crate::error::Error;
 /// How long clients get to notice the hold. An idle session also counts as busy for this long after its last
 /// statement, because it may be about to send another statement.
 const NOTICE: Duration = Duration::from_millis(100);
-/// How long to wait for clients that ignore the hold, once the transactions from before the hold have ended.
+/// How long to wait for clients that ignore the hold. This wait starts when all transactions that began before the
+/// hold have ended.
 const IGNORING_MAX: Duration = Duration::from_millis(200);
-/// An attempt begins once a catch-up round takes no longer than a threshold. These are the threshold's initial and
-/// maximum values. Each round that is too slow raises the threshold.
+/// The initial and the maximum time limit for catching up with the source. An attempt to switch begins only after the
+/// copy has caught up within the limit. Each time that catching up takes longer, the limit is raised.
 const SMALL_LAG: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// The initial and the maximum stall timeout. An attempt that makes no progress for that long is cancelled, and the
 /// timeout doubles for the next attempt.
 const STALL_MAX: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(40)];
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-/// The maximum number of attempts that may exceed `max_pause`. Each one is an outage for the tenant.
+/// The move fails after this many attempts have exceeded `max_pause`, because each such attempt is an outage for the
+/// tenant.
 const OVERRUNS_MAX: u32 = 3;
 const WAIT_SLICE: Duration = Duration::from_millis(100);
 const REOPEN_MAX: Duration = Duration::from_secs(20);
@@ -42,7 +46,7 @@ const PREPARED: &str = "SELECT owner::text, (extract(epoch FROM now() - prepared
 const OWN_PIDS: &str = "SELECT pg_backend_pid() \
     UNION ALL SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1 AND active";
 
-/// The parts of the switch that a move and an import implement differently.
+/// The parts of the switch that differ between a move and an import.
 ///
 /// An attempt calls `hold(true)` and then `close`. If the attempt is called off or fails, it calls `reopen` and then
 /// `hold(false)`. It skips `reopen` if it never called `close`.

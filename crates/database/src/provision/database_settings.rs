@@ -13,9 +13,10 @@ use crate::server::capabilities::Capability;
 use crate::server::{Server, Statement};
 use crate::tenant::TenantSpec;
 
-/// The setting that turns off privilege checks on large objects. A large object belongs to the login that created it,
-/// but a tenant's two logins alternate at each password rotation. With this setting, both logins and the dump role can
-/// use every large object.
+/// The setting that turns off privilege checks on large objects.
+///
+/// A large object belongs to the login that created it. A tenant has two logins, and its application switches between
+/// them at each password rotation. With this setting, both logins and the dump role can use every large object.
 const SHARED_LARGE_OBJECTS: &str = "lo_compat_privileges";
 /// The functions that create a large object.
 pub const CREATE_LARGE_OBJECTS: &str = "lo_create(oid), lo_creat(integer), lo_from_bytea(oid, bytea)";
@@ -62,7 +63,8 @@ pub async fn apply(server: &Server, tenant: &TenantSpec, database: &str) -> Resu
     Ok(())
 }
 
-/// Applies the settings and large-object support that the tenant's channel has gained since the database was created.
+/// Updates the database if the tenant's channel has added settings or allowed large objects since the database was
+/// created.
 pub async fn catch_up(server: &Server, tenant: &TenantSpec) -> Result<(), Error> {
     let query = "SELECT lower(split_part(one, '=', 1)), substr(one, strpos(one, '=') + 1) \
         FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) AS one \

@@ -19,7 +19,7 @@ pub async fn databases(server: &Server, roles: &[String]) -> Result<Vec<String>,
     Ok(naming.bind(roles).fetch_all(server).await?)
 }
 
-/// Statements that keep a database's tenant from changing privileges until the transaction ends.
+/// Statements that block other sessions from changing privileges in the current database until the transaction ends.
 ///
 /// A session may already have changed a privilege without committing, and PostgreSQL does not show which sessions have
 /// done so. The statements therefore also end every session in that database that has uncommitted writes. Ending
@@ -86,8 +86,8 @@ const LEND_SCHEMAS: [&str; 2] = [
 /// because only their grantor can revoke them. This SQL therefore switches to the grantor's role, but runs no tenant
 /// code.
 ///
-/// To revoke, the grantor needs access to the schema and a grant option from the owner. The grantor may have lost
-/// both, so this SQL temporarily gives both to the grantor.
+/// To run the `REVOKE`, the grantor needs access to the schema, and a grant option from the owner. The grantor may
+/// have lost these privileges, so this SQL grants them temporarily.
 const PASSED_ON: &str = "DO $reeve$ DECLARE given record; lent text; BEGIN FOR given IN
     SELECT format('%s %s ON %s %s', a.privilege_type, o.columns, o.kind, (pg_identify_object(o.class, o.id, 0)).identity) AS what,
         a.grantor::regrole AS giver, a.grantee::regrole AS taker,

@@ -14,8 +14,10 @@ const BATCH: usize = 1_000;
 const NEXT: &str = "SELECT oid::bigint FROM pg_largeobject_metadata \
     WHERE lomowner IN (to_regrole($1 || '_a')::oid, to_regrole($1 || '_b')::oid) LIMIT $2";
 
-/// Makes the group role the owner of the logins' large objects. Call it at a password rotation, when the application
-/// switches from one login to the other. Otherwise the new login could not use the old login's large objects.
+/// Reassigns the large objects of the tenant's two logins to the group role, of which both logins are members.
+///
+/// Call this function at a password rotation, when the application switches from one login to the other. Otherwise the
+/// new login could not use the old login's large objects.
 pub async fn share_between_logins(server: &Server, tenant: &TenantId) -> Result<(), Error> {
     if server.capabilities().has(Capability::BuiltInPrivileges) || !super::exists(server, tenant).await? {
         return Ok(());

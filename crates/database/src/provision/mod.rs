@@ -166,9 +166,9 @@ pub fn grants_on(server: &Server, database: &str, tenant: &TenantId) -> Vec<Stat
         false => Ident::of(tenant),
     };
     let mut grants = grants_with_connect(database, tenant, &connects);
-    // Grant `CONNECT` directly to the admin account. Otherwise the account would have this privilege only through the
-    // owner role. To find that role, PostgreSQL would search thousands of role memberships each time the account
-    // connects.
+    // Grant `CONNECT` directly to the admin account, so that its logins are fast. Otherwise the account would only
+    // inherit the privilege from the owner role, and PostgreSQL would search thousands of role memberships at each
+    // login.
     let direct = format!("GRANT CONNECT ON DATABASE {} TO CURRENT_USER", quoted(database));
     grants.extend((!server.capabilities().has(Capability::ActAsAnyRole)).then_some(direct));
     grants

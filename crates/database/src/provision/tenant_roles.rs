@@ -1,5 +1,5 @@
-//! Creates and drops a tenant's five roles: a group role, an owner role that owns the tenant's objects, two
-//! alternating logins, and a migration role.
+//! Creates and drops a tenant's five roles: a group role, an owner role that owns the tenant's objects, a migration
+//! role, and two logins. The application switches between the two logins at each password rotation.
 
 use reeve_domain::TenantId;
 use sqlx::Row;
@@ -74,13 +74,12 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     let mut naming = Vec::new();
     for tried in 0..DROPS_MAX {
         if is_alone {
-            // If no database refers to the roles now, reuse the list of databases from the previous attempt. The
-            // tenants of those databases may grant privileges to the roles again at any moment.
+            // Find the other tenants' databases that grant privileges to the roles. If there are none right now, keep
+            // the list from the previous attempt, because those tenants may grant the privileges again at any moment.
             let now = grants::databases(server, &ordered).await?;
             naming = if now.is_empty() { naming } else { now };
-            // One transaction revokes the privileges in the list's last database and drops the roles. In the other
-            // databases, a tenant has time to grant privileges again before the drop. So put a different database
-            // last at each attempt.
+            // Rotate the list, so that each attempt has a different database last. Only the last database is safe
+            // from a new grant, because its privileges are revoked in the same transaction that drops the roles.
             let index = tried % naming.len().max(1);
             naming.rotate_left(index);
         }
@@ -97,7 +96,8 @@ pub async fn remove(server: &Server, tenant: &TenantId) -> Result<usize, Error> 
     Err(Error::retry(IN_USE[0], why))
 }
 
-/// Drops the roles in the transaction that revokes their last privileges, so that no new grant comes in between.
+/// Revokes the roles' privileges in each database of `naming`, and drops the roles. The drop shares a transaction with
+/// the revocation in the last database, so that no new grant there comes in between.
 async fn drop_with_grants(
     server: &Server,
     roles: &[String],

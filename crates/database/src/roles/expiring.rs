@@ -29,7 +29,8 @@ pub(super) async fn refuse_logins(server: &Server, role: &Ident, connection_limi
     if server.capabilities().has(Capability::BypassRls) {
         disabled.push_str(" NOBYPASSRLS");
     }
-    // End any blockers: a session that has altered its own role may still hold the lock on that catalog row.
+    // Terminate any session that blocks this statement. A session can alter its own role, and then holds a lock on
+    // the role's catalog row until it commits.
     server.execute_ending_blockers("postgres", &[disabled]).await
 }
 

@@ -24,7 +24,7 @@ pub async fn open(server: &Server, tenant: &TenantId) -> Result<PgConnection, Er
     session
 }
 
-/// Like [`open`], but the role cannot log in again while the session lasts. Use this function for work that may take
+/// Like [`open`], but disables further logins as soon as the session is open. Use this function for work that may take
 /// hours.
 pub async fn open_once(server: &Server, tenant: &TenantId) -> Result<PgConnection, Error> {
     let session = open(server, tenant).await?;
@@ -46,7 +46,7 @@ pub async fn enable_for_tool(server: &Server, tenant: &TenantId) -> Result<Zeroi
     let role = Ident::role(tenant, RoleSuffix::Mig).quoted();
     let limit = format!("ALTER ROLE {role} CONNECTION LIMIT 5");
     server.in_one_transaction("postgres", &[limit]).await?;
-    // Use the standard verifier, not the quick one, because some drivers insist on 4096 iterations.
+    // Do not use `quick_verifier`, because some drivers require SCRAM's standard 4096 iterations.
     enable(server, tenant, verifier).await
 }
 

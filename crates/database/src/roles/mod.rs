@@ -52,9 +52,11 @@ pub async fn is_dump_admitted(session: &mut PgConnection, database: &str) -> Res
     Ok(admitted.fetch_optional(session).await?.unwrap_or(false))
 }
 
-/// Completes the options of `CREATE ROLE` for any of Reeve's roles. On a shared server, it adds the cluster's marker
-/// role as a member of the new role. The admin account is a member of the marker role, and so gets the new role's
-/// privileges.
+/// Completes the options of `CREATE ROLE` for any of Reeve's roles.
+///
+/// On a shared server, each Reeve cluster has a marker role, which is a member of every role that the cluster creates.
+/// This function adds that membership. The admin account is a member of the marker role, and so inherits the new
+/// role's privileges.
 pub(crate) fn joined(server: &Server, options: &str) -> String {
     match server.mark_role() {
         Some(mark) => format!("{options} ROLE {mark}"),

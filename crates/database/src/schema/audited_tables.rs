@@ -14,13 +14,13 @@ use crate::server::Server;
 
 pub const AUDIT_ROLE: &str = "ctl_audit";
 const UNSEEN: &str = include_str!("audited_tables_unseen.sql");
-/// The ledger table. Its comment holds, as JSON, the list of audited tables that was last applied.
+/// The table of applied migrations. The comment on this table stores the last applied list of audited tables, as JSON.
 const LEDGER: &str = "_reeve.schema_migrations";
 const NAMED_MAX: usize = 10;
 const MATCHED: &str = include_str!("audited_tables.sql");
 
-/// Creates the audit role. Call this only when the role is needed, because an agent of release 0.2 reports the role as
-/// unknown.
+/// Creates the audit role. Call this only when the role is needed, because the isolation check of release 0.2 reports
+/// the role as unknown.
 ///
 /// The role's name is the same in every cluster, because backups contain it. Clusters on a shared server therefore
 /// share the role, and none of them changes or drops it.
@@ -47,7 +47,8 @@ pub(super) fn mark_statement(setup: &Setup) -> Option<String> {
     (!patterns(setup).is_empty()).then_some(grant)
 }
 
-/// Makes the marks match the channel's list, and returns warnings about what is not audited.
+/// Marks and unmarks tables according to the channel's list of table name patterns. Returns warnings about accesses
+/// that are not audited.
 ///
 /// A table that a migration has renamed or detached keeps its mark. Marks are removed only after a pattern was removed
 /// from the list.

@@ -138,7 +138,7 @@ fn a_bounded_shift_changes_every_date_except_placeholders() {
 }
 
 #[test]
-fn vietnamese_names_begin_with_the_family_name_and_are_cut_by_characters() {
+fn vietnamese_names_begin_with_the_family_name_and_are_truncated_at_a_character() {
     let [full, short, family] =
         [("vi_name", "text"), ("vi_name", "character varying(5)"), ("vi_last_name", "text")]
             .map(|(fake, type_name)| one(&format!("fake:{fake}"), type_name));

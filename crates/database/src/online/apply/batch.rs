@@ -31,8 +31,8 @@ pub(super) struct Batch {
     /// The changes that are not in `script` yet, so that later changes can still merge with them. The key is the
     /// table's OID on the source.
     open: BTreeMap<u32, Changes>,
-    /// The OID of the table that changed most recently, and a flag. If the flag is set, that table's changes must not
-    /// be reordered with changes to other tables.
+    /// The OID of the table that changed most recently, and whether that table's changes must stay in order with the
+    /// changes to other tables.
     last: Option<(u32, bool)>,
     bytes: usize,
 }
@@ -64,9 +64,9 @@ impl Batch {
     pub(super) fn truncate(&mut self, tables: &[&Arc<Table>]) {
         self.close_all();
         let oids: BTreeSet<i64> = tables.iter().map(|table| table.definition.oid).collect();
-        // `TRUNCATE` fails unless it also names every table that references one of `tables`. The replication message
-        // omits unlogged and partitioned tables, even if the source truncated them too. If a referencing table is
-        // missing, use `DELETE` instead.
+        // `TRUNCATE` must also name every table that has a foreign key to a truncated table. Such a table may be
+        // missing from `tables`, because the replication message omits unlogged and partitioned tables. In that case,
+        // use `DELETE` instead.
         let mut referencing = tables.iter().flat_map(|table| &table.definition.referenced_by);
         let can_truncate = referencing.all(|oid| oids.contains(oid));
         let names = tables.iter().map(|table| format!("ONLY {}", table.definition.label));
@@ -74,7 +74,8 @@ impl Batch {
         for (at, table) in tables.iter().enumerate() {
             let sql = match (can_truncate, at + 1 == tables.len()) {
                 (true, true) => format!("TRUNCATE {}", names.join(", ")),
-                // A placeholder, so that the writer disables this table's triggers too.
+                // The last statement truncates all the tables. Add a no-op for this table, because the writer
+                // disables triggers only on tables that have a statement.
                 (true, false) => "SELECT".to_owned(),
                 (false, _) => format!("DELETE FROM {}", names[at]),
             };

@@ -63,7 +63,8 @@ pub(super) struct IndexKey {
     pub equals: String,
 }
 
-/// A table as the source sends it. Below, "row" means the values of `columns`, and "key" the values at `key_fields`.
+/// A table as the source sends it. In the fields' comments, "row" means the values of `columns`, and "key" means the
+/// values at `key_fields`.
 pub(super) struct Table {
     /// The table's OID on the source.
     pub id: u32,
@@ -186,7 +187,8 @@ impl Table {
         let others = self.columns.iter().enumerate();
         let others: Vec<_> = others.filter(|(_, one)| !key.contains(&one.name.as_str())).collect();
         // A single UPDATE cannot swap the unique values of two rows, and no UPDATE can set a `GENERATED ALWAYS`
-        // identity column. If either could be needed, leave `updated` empty, so that rows are deleted and inserted.
+        // identity column. So if the table has another unique index or such a column, leave `updated` empty. Its rows
+        // are then deleted and inserted instead.
         let has_other_unique = indexes.iter().any(|index| index.is_unique && !is_of_key(&index));
         if !has_other_unique && others.iter().all(|(_, one)| !one.is_always_identity) {
             self.updated = others.iter().map(|(place, _)| *place).collect();

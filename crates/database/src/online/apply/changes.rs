@@ -1,8 +1,7 @@
 //! Merges the changes of one table into their net effect on each row.
 //!
-//! Keys are compared as text, although equal values such as `1.0` and `1.00` can have different texts. Comparing text
-//! is still correct, because PostgreSQL sends the old key whenever the key's bytes change. A row can therefore always
-//! be tracked by the exact text of its key.
+//! A row is tracked by the exact text of its key. This works even if an update changes the key to an equal value with
+//! a different text, such as from `1.0` to `1.00`. PostgreSQL sends the old key whenever the key's bytes change.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! pgoutput ─► batch (merges the changes of each row: changes) ─► writer ─► COPY into a temporary table
 //!                                                                       └► one script (statements) for all tables
 //! ```
-//! A batch costs the same few round trips however many tables it touches, and is written while the next one fills.
+//! Writing a batch takes a few round trips, regardless of the number of tables. Meanwhile, the next batch is filled.
 //! Values travel only as `COPY` data, so they never appear in a statement log.
 
 mod batch;
@@ -140,8 +140,8 @@ impl Applier {
         self.idle_writer().await?.lend().await
     }
 
-    /// Marks the copy as complete, and commits. `identities` are the replica identities that the move changed. They are
-    /// stored, so that they can be restored before the copy is used.
+    /// Marks the copy as complete, and commits. `identities` are the original replica identities of the tables whose
+    /// identity the move changed. They are saved in the copy, so that they can be restored before the copy is used.
     pub async fn complete(&mut self, identities: &[ReplicaIdentity]) -> Result<(), Error> {
         self.idle_writer().await?.complete(identities).await
     }

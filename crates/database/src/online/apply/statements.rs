@@ -94,7 +94,8 @@ fn located(table: &Table, part: usize) -> String {
 /// A query that finds, for each change, one row whose text form equals the change's old values. Comparing text
 /// distinguishes `1.0` from `1.00`, and works for every type.
 ///
-/// The query reads the table at most once. `IS TRUE` makes PostgreSQL hash a subquery instead of joining it.
+/// The query reads the table at most once. `IS TRUE` makes PostgreSQL run the `ANY` subquery as a hashed subplan
+/// instead of a join.
 fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
     let (label, staged) = (&table.definition.label, staged(part));
     let text_of = |values: String| format!("ROW({values})::pg_catalog.text COLLATE pg_catalog.\"C\"");
@@ -128,8 +129,9 @@ fn equal_rows(table: &Table, part: usize, changes: &[Change]) -> String {
             conditions.collect::<Vec<_>>().join(" AND ")
         )
     };
-    // The query combines the table's rows with the changes, which get a NULL id, and groups them by their text. From
-    // a group with N changes, it selects N table rows.
+    // The table may have duplicate rows. The query therefore puts the table's rows and the changes into one list, in
+    // which the changes have a NULL id. It partitions the list by text. If a partition has N changes, the query
+    // selects N of that partition's table rows.
     format!(
         "WITH wanted AS MATERIALIZED (SELECT {wanted} AS image FROM {staged}) \
          SELECT id FROM (\

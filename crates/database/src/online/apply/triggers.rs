@@ -19,8 +19,8 @@ const OBJECTS: &str = include_str!("triggers.sql");
 /// disabled only while existing rows are copied. If it is true, the object is also disabled for streamed changes.
 type Object = (i64, String, String, bool);
 
-/// The objects that are disabled in the open transaction. Maps the statement that disabled each one to the statement
-/// that enables it.
+/// The objects that are disabled in the open transaction. Each key is the statement that disabled an object, and its
+/// value is the statement that enables the object again.
 #[derive(Default)]
 #[must_use = "call `run` before the transaction commits"]
 pub struct Suspended(BTreeMap<String, String>);

@@ -44,7 +44,7 @@ pub(super) struct Writer {
     path: SearchPath,
     triggers: Triggers,
     state: State,
-    /// The source's LSN that was stored by the last commit.
+    /// The source LSN that this writer stored in its last commit.
     pub position: u64,
 }
 
@@ -223,7 +223,7 @@ impl Writer {
 
 /// Writes a field's length, and the header of a one-dimensional array whose elements take `bytes` in total.
 fn start_array(buffer: &mut Vec<u8>, element_type: u32, count: usize, bytes: usize) {
-    // After the length come the number of dimensions, the flags, the element type, the count and the first subscript.
+    // In order: field length, number of dimensions, flags, element type, element count, lower bound.
     for number in [20 + bytes as u32, 1, 0, element_type, count as u32, 1] {
         buffer.put_u32(number);
     }

@@ -1,9 +1,9 @@
 //! Removes a move's temporary objects from a complete copy, so that the copy can become the tenant's database.
 //!
 //! Everything that can run the tenant's code runs as the move's temporary login role (see [`login`]). The last
-//! transaction disables that role and puts a comment on it. If this step is repeated, the comment shows that the copy
-//! is already finished. The comment is written after the rows, so a promoted standby that has the comment has the rows
-//! too.
+//! transaction disables that role and puts a comment on it. If [`prepare`] runs again, the comment shows that the copy
+//! is already finished. The comment can be trusted after a failover too: it is written after the copy's rows, so a
+//! standby that has the comment also has the rows.
 
 mod views;
 
@@ -27,7 +27,8 @@ const MARK: &str = "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FRO
 /// Prepares the copy to become the tenant's database, and returns warnings. Fails if the copy is not complete. The
 /// call is safe to repeat until the copy replaces the tenant's database. After that, call [`login::remove`].
 ///
-/// If `edits` is `None`, materialized views are recomputed instead of filled with the source's rows.
+/// Filling materialized views with the source's rows requires `edits`. If `edits` is `None`, the views are recomputed
+/// instead.
 pub async fn prepare(
     side: &SideDatabase<'_>,
     edits: Option<&CatalogEdits>,

@@ -12,8 +12,8 @@ use crate::online::login::run;
 use crate::online::position::{INCOMPLETE, SCHEMA};
 use crate::progress::Progress;
 
-/// The tenant's materialized views that have staged rows. Each comes after the views that it reads, directly or through
-/// plain views.
+/// Lists the tenant's materialized views that have staged rows, in dependency order. A view is listed after every view
+/// that it reads, directly or through plain views.
 const STAGED: &str = "WITH RECURSIVE staged AS (
         SELECT oid FROM pg_class WHERE relkind = 'm' AND pg_has_role(relowner, 'USAGE')
             AND to_regclass('_reeve_move.view_' || oid) IS NOT NULL
@@ -23,9 +23,9 @@ const STAGED: &str = "WITH RECURSIVE staged AS (
             JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass))
     SELECT view::bigint, view::regclass::text FROM reads GROUP BY view ORDER BY count(*), 1";
 
-/// Finds the views that still point at a staging table because an earlier attempt was interrupted. Each such view has
-/// a `query_OID` table that holds its original query. That table must be owned by a superuser, so a tenant cannot
-/// forge it.
+/// Finds the views that an interrupted attempt has left unfinished. To fill a view, [`fill`] temporarily changes the
+/// view's query to read a staging table, and saves the original query in a table named `query_OID`. Only a table that
+/// a superuser owns is accepted, so that a tenant cannot forge such a table.
 const INTERRUPTED: &str = "SELECT substr(relname, 7)::bigint FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
     JOIN pg_roles r ON r.oid = relowner AND r.oid = nspowner \
     WHERE nspname = current_database() AND relname ~ '^query_[0-9]+$' AND relkind = 'r' AND rolsuper";
@@ -98,7 +98,8 @@ async fn refresh(
         return Ok(());
     }
     // The refresh may have failed because PostgreSQL 17 and later ignore the session's `search_path` during a
-    // refresh. Retry with the path set on every function. Setting it there is slow, so only the retry does it.
+    // refresh. Retry with `search_path` set on every function. Altering every function is slow, so the first attempt
+    // skips it.
     run(session, "BEGIN".to_owned()).await?;
     let undo = path.lend_to_functions(session).await?;
     match attempt(session, format!("{script}; {}; COMMIT", undo.join("; "))).await? {

@@ -38,7 +38,8 @@ const REMOVE: &str =
 type Versions = BTreeMap<i64, i64>;
 
 pub(super) struct LargeObjects {
-    /// The target's large objects, each with the source version that it is known to match.
+    /// Maps the OID of each large object on the target to the source's version of that object when the two last
+    /// matched. The version is `None` if they have not been compared yet.
     of_target: BTreeMap<i64, Option<i64>>,
     /// The query for versions: [`VERSIONS`], or [`HASHES`] if the session may not read `pg_largeobject`.
     versions: &'static str,

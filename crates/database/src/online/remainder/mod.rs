@@ -42,9 +42,10 @@ struct Sides {
 }
 
 impl Remainder {
-    /// Opens the sessions, and lists the relations to copy. Fails if the target lacks one of the relations. If
-    /// `accepts_lost_rows` is set, such a relation is skipped instead. The comparison has already reported it as
-    /// missing.
+    /// Opens the sessions, and lists the relations to copy.
+    ///
+    /// Fails if the target lacks one of the relations, unless `accepts_lost_rows` is set. In that case the relation is
+    /// skipped. The earlier comparison of the source and the target has already reported it as missing.
     pub(super) async fn open(
         source: &Source,
         target: &PgConnectOptions,

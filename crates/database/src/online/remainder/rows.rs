@@ -13,7 +13,8 @@ use crate::online::apply::{self, Applier};
 use crate::online::compare::{execute, hash};
 use crate::online::tables::{self, Table};
 
-/// Every refresh, including a concurrent one, writes a new version of the view's row in `pg_class`.
+/// Identifies the current version of each view's row in `pg_class`. Every refresh, including a concurrent one, updates
+/// that row.
 const VIEW_VERSIONS: &str = "SELECT concat(c.xmin, ' ', c.relfilenode) \
     FROM unnest($1::bigint[]) WITH ORDINALITY AS view (id, place) LEFT JOIN pg_class c ON c.oid = id::oid ORDER BY place";
 const IS_POPULATED: &str = "SELECT relispopulated FROM pg_class WHERE oid = $1::text::regclass";
@@ -49,8 +50,10 @@ pub(super) async fn view_versions(sides: &mut Sides, views: &[Table]) -> Result<
 
 /// Copies a materialized view's rows to a staging table, unless the target's view already has the same rows.
 ///
-/// If reading the source's view could run the tenant's code as the dump role, the target's view is refreshed instead.
-/// If that refresh populates the view, its rows are not compared with the source, and the function returns false.
+/// The source's view is not read if reading it could run the tenant's code as the dump role. The target's view is then
+/// refreshed instead.
+///
+/// Returns false if the target's view was filled by such a refresh, because its rows were not compared with the source.
 pub(super) async fn copy_view(sides: &mut Sides, applier: &mut Applier, view: &Table) -> Result<bool, Error> {
     let (name, read) = (view.quoted(), select(view, &view.quoted()));
     let relation =

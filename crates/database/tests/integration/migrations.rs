@@ -1,4 +1,4 @@
-//! Applying files as the migration role.
+//! Tests that apply migration files as the tenant's migration role.
 
 use reeve_database::schema::objects::Objects;
 use reeve_database::schema::privileges;
@@ -37,8 +37,8 @@ pub async fn files_are_applied_or_refused_with_the_reason(postgres: &Postgres) {
     let note = "SELECT body FROM public.note, pg_class WHERE relname = 'note' AND relforcerowsecurity";
     assert_eq!(run(&mut session, note).await.unwrap(), ["old, plain, block"]);
 
-    // If this block ran as written, it would catch PostgreSQL's row security error and change no row. So it must run
-    // with `BYPASSRLS` or be refused.
+    // This block forces row security on a table and then updates the table. Without `BYPASSRLS`, the UPDATE would
+    // fail and the block would swallow the error. So Reeve must either run the block with `BYPASSRLS` or refuse it.
     let hidden = "DO $$ BEGIN ALTER TABLE patient ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         UPDATE patient SET name = 'Mai'; EXCEPTION WHEN others THEN NULL; END $$;";
     let updated = postgres.migrate(&tenant, "V005__rename", hidden).await;

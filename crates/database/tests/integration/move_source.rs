@@ -178,7 +178,7 @@ async fn ddl_changes_the_fingerprint_and_maintenance_does_not(postgres: &Postgre
         "ALTER TABLE keyed DISABLE TRIGGER pass; ALTER TABLE keyed ENABLE TRIGGER pass",
         "COMMENT ON INDEX by_note IS 'x'",
         "RESET ROLE; CREATE TEMPORARY TABLE scratch (n serial PRIMARY KEY); COMMENT ON TABLE scratch IS 'x'",
-        // The check waits for no lock.
+        // `publication::check` must not wait for the locks that this open transaction holds.
         "BEGIN; LOCK TABLE keyed, parent; REFRESH MATERIALIZED VIEW report",
     ] {
         run(&mut owner, harmless).await.unwrap();
@@ -315,8 +315,8 @@ async fn a_slot_starts_at_its_snapshot_and_a_gap_is_detected(postgres: &Postgres
     assert_eq!(counted[0].rows, 1);
     start.connection.start(NAME, start.lsn).await.unwrap();
     assert_eq!(changes(&mut start.connection, 1).await, "I");
-    // An idle source sends only a few keepalives unasked, so this loop finishes only if the source answers the
-    // requests.
+    // An idle source sends only a few keepalives on its own. This loop therefore finishes only if the source answers
+    // each keepalive request.
     for _ in 0..10 {
         start.connection.request_keepalive().await.unwrap();
         loop {
@@ -364,7 +364,7 @@ async fn updates_succeed_when_the_tenant_also_has_a_change_stream(postgres: &Pos
 }
 
 #[tokio::test]
-async fn a_foreign_source_accepts_each_password_method_and_sslmode_and_keeps_its_publications() {
+async fn a_foreign_source_works_with_each_auth_method_and_sslmode_and_keeps_its_own_publications() {
     let postgres = Postgres::start(Account::Superuser).await;
     let password = random_password();
     let roles = format!(

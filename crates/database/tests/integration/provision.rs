@@ -39,8 +39,8 @@ pub async fn a_new_tenant_is_isolated_and_can_be_dropped_completely(postgres: &P
         "CREATE SCHEMA ward; CREATE TABLE ward.bed (); DO $$ BEGIN EXECUTE 'GRANT SELECT ON patient TO ' || '{id}'; END $$;"
     );
     postgres.migrate(&neighbour, "V002__grant", &grant).await.unwrap();
-    // Also add a privilege whose grantor then loses access to the schema. That privilege must not block the drop
-    // either.
+    // One of the neighbour's roles grants the tenant a privilege, and then loses its own access to the schema. That
+    // privilege must not block the drop either.
     let passed_on = format!(
         "GRANT USAGE ON SCHEMA ward TO {other}_a; GRANT SELECT ON ward.bed TO {other}_a WITH GRANT OPTION; \
          SET ROLE {other}_a; GRANT SELECT ON ward.bed TO {id}_b; RESET ROLE; REVOKE USAGE ON SCHEMA ward FROM {other}_a, {other}"

@@ -45,8 +45,8 @@ async fn an_ordinary_account_changes_no_foreign_object() {
     foreign_objects_are_never_changed(&Postgres::start(Account::Ordinary).await).await;
 }
 
-/// Foreign objects are databases and roles that do not belong to the cluster. The account itself creates them here, so
-/// it has the privileges to change them, and only Reeve's own check protects them.
+/// Foreign objects are databases and roles that do not belong to this Reeve cluster. The test creates them with
+/// Reeve's PostgreSQL account, so PostgreSQL would let that account change them. Only Reeve's own check protects them.
 async fn foreign_objects_are_never_changed(postgres: &Postgres) {
     let server = &postgres.server;
     let (one, two) = (spec(TenantId::from_random(1)), spec(TenantId::from_random(2)));
@@ -150,7 +150,8 @@ async fn only_an_admitted_tenant_connects_and_only_to_its_live_database() {
 
     assert!(admission::set(server, id, false).await.unwrap());
     assert!(!admission::set(server, id, false).await.unwrap());
-    // None of these operations admits the tenant, and all of them work while it is not admitted.
+    // The tenant is not admitted, so it cannot connect. The following operations must still work, and must not admit
+    // the tenant.
     let mut admin = server.control(live).await.unwrap();
     let statements = reader::setup(server, &mut admin, id, false).await.unwrap();
     server.in_one_transaction(live, &statements.unwrap()).await.unwrap();
@@ -226,7 +227,7 @@ async fn large_objects_and_default_privileges_in_other_databases_do_not_block_dr
 }
 
 #[tokio::test]
-async fn the_lock_goes_to_the_higher_epoch_and_the_former_agent_can_change_nothing() {
+async fn the_lock_goes_to_the_agent_with_the_higher_epoch_and_the_former_holder_cannot_write() {
     let postgres = Postgres::start(Account::Ordinary).await;
     let (first, tenant) = (&postgres.server, postgres.tenant_with_patient().await);
     let (id, change) = (&tenant.spec.id, ["CREATE ROLE passing", "DROP ROLE passing"].map(str::to_owned));

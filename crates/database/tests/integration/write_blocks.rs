@@ -1,4 +1,4 @@
-//! Limits, quotas and the freeze of a move.
+//! Tests for connection limits, for quotas, and for the freeze that blocks a tenant's writes during a move.
 
 use reeve_database::usage::limits::{self, Change};
 use reeve_database::usage::load::Sampler;

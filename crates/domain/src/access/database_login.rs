@@ -1,4 +1,4 @@
-//! Database logins that belong to one principal and expire.
+//! Temporary database logins. Each login belongs to one principal.
 //!
 //! The registry keeps the list of logins. The agent on each group's primary creates and drops PostgreSQL roles to
 //! match that list, so a login follows its tenant through failovers, moves and restores. The registry stores only a
@@ -43,8 +43,8 @@ pub struct Login {
     pub owner: String,
     /// The owner's role when the login was created. The login ends if the owner's role changes.
     pub owner_role: Role,
-    /// The session that created the login. The login ends when that session ends. `None` if the owner authenticated
-    /// with an enrolled certificate or an API token.
+    /// The owner's sign-in session in which the login was created. The login ends when that session ends. `None` if
+    /// the owner authenticated with an enrolled certificate or an API token.
     pub session: Option<SessionId>,
     pub access: Access,
     pub reason: String,
@@ -287,8 +287,9 @@ fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Result<Ch
     Ok(change)
 }
 
-/// Refuses a group in which any member's agent is too old for these logins. If such a member were promoted, its agent
-/// would report the logins' roles as isolation findings, and would never remove them.
+/// Fails if any agent in the group is too old to support these logins. If the server of such an agent became the
+/// primary, the agent would report the logins' PostgreSQL roles as isolation findings and would never remove the
+/// roles.
 fn check_agents(group: &Group) -> Result<(), Refusal> {
     let mut members = group.members.iter();
     match members.find(|member| !member.facts.steps.contains(CAPABILITY)) {

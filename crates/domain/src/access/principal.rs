@@ -74,7 +74,7 @@ pub struct TokenRedemption {
 
 /// The maximum number of unexpired join tokens.
 pub const TOKENS_MAX: usize = 10_000;
-/// The longest a token may live.
+/// The maximum lifetime of a join token.
 pub const TOKEN_TTL_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Creates a join token.
@@ -136,8 +136,7 @@ pub fn mint(state: &mut State, at: Stamp, order: MintToken) -> Result<Change, Re
     if let Some(missing) = order.tenants.iter().find(|t| !state.tenants.contains_key(*t)) {
         return Err(Refusal::TenantNotFound(missing.to_string()));
     }
-    // When a node creates a token to rejoin, any unused token that it created earlier is dropped. This keeps the node
-    // from stockpiling tokens.
+    // A node's new rejoin token replaces the node's earlier unused tokens, so that the node cannot stockpile tokens.
     let is_replaced = |t: &JoinToken| {
         t.former.is_some() && t.former == order.former && t.spent.is_none() && t.id != order.id
     };
@@ -293,11 +292,11 @@ fn redeemed(state: &State, token: &JoinToken, node: Option<NodeId>) -> RedeemedT
     }
 }
 
-/// Records that node `former` has rejoined under the id `successor`. Refuses if `former` was removed or already has a
+/// Records that node `former` has rejoined under the id `successor`. Fails if `former` was removed or already has a
 /// successor.
 ///
-/// Also refuses if `former` is itself the successor of a node that is still a member. Otherwise someone with a stolen
-/// node certificate could rejoin again and again, and add a node each time.
+/// A node that has rejoined may not rejoin again until its previous id is removed from the cluster. Without this rule,
+/// someone with a stolen node certificate could rejoin repeatedly and add a node each time.
 fn succeed(state: &mut State, former: NodeId, successor: NodeId) -> Result<(), Refusal> {
     let is_beside_its_own = state.nodes.values().any(|node| node.successor == Some(former));
     let former = state.nodes.get_mut(&former).ok_or(Refusal::TokenInvalid)?;

@@ -44,8 +44,8 @@ pub enum ChainBreak {
     },
 }
 
-/// Reads one shard's records in order and reports where the chain breaks. A shard is the chain of one tenant, or the
-/// chain of the fleet.
+/// Reads one shard's records in order and reports where the hash chain breaks. The audit log has one shard for each
+/// tenant and one for the fleet, and each shard has its own chain.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     shard: String,

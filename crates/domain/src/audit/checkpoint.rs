@@ -37,7 +37,8 @@ pub struct Checkpoints {
     /// `None` means the default settings.
     pub settings: Option<Settings>,
     pub last: Option<Written>,
-    /// Set while a requested checkpoint is pending. That checkpoint must cover this revision.
+    /// The revision at which someone requested a checkpoint. Cleared when a checkpoint that covers this revision is
+    /// written.
     pub requested: Option<Revision>,
     /// The error of the first failed attempt since a checkpoint was last written or requested.
     pub failure: Option<String>,
@@ -80,7 +81,7 @@ pub enum Lock {
     NotChecked,
 }
 
-/// The commands about checkpoints. The last three are proposed only by the leader.
+/// The commands about checkpoints. Only the leader proposes `CreateKey`, `Record` and `Fail`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Order {
@@ -227,8 +228,9 @@ pub fn is_due(state: &State, now: Stamp) -> bool {
         && (state.checkpoints.requested.is_some() || waited_ms(state, now).is_some_and(|ms| ms >= every_ms))
 }
 
-/// Why checkpoints are overdue, or `None` if they are not. They are overdue if a requested checkpoint has failed, or
-/// if there are unsigned records and no checkpoint has been written for two intervals.
+/// Returns the reason why a checkpoint is overdue, or `None` if no checkpoint is overdue. A checkpoint is overdue if
+/// it was requested and writing it failed. It is also overdue if there are unsigned records and no checkpoint has been
+/// written for two intervals.
 pub fn overdue(state: &State, now: Stamp) -> Option<String> {
     let known = &state.checkpoints;
     let is_late = waited_ms(state, now).is_some_and(|ms| ms >= 2 * known.settings().every_ms);
@@ -244,8 +246,8 @@ pub fn overdue(state: &State, now: Stamp) -> Option<String> {
 /// The time since the last checkpoint. Before the first checkpoint, it is the time since the first backup store was
 /// added.
 ///
-/// Writing a checkpoint itself adds an audit record, which that checkpoint does not cover. If no other record has been
-/// added since, this returns `None`. Otherwise an idle fleet would write checkpoints forever.
+/// Each checkpoint is followed by an audit record that reports the checkpoint. Returns `None` if that record is the
+/// only new one. Without this exception, each checkpoint would make the next one due, even in an idle fleet.
 fn waited_ms(state: &State, now: Stamp) -> Option<u64> {
     let known = &state.checkpoints;
     let since = match &known.last {

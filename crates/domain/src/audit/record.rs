@@ -13,8 +13,8 @@ use crate::secret::Sealed;
 pub struct Seed {
     #[serde(deserialize_with = "serde_bytes::deserialize")]
     pub salt: [u8; 16],
-    /// The source address and the person's name, encrypted with the shard's audit key. Destroying that key makes both
-    /// unreadable.
+    /// The caller's network address and name, encrypted with the audit key of the record's shard. Destroying that key
+    /// makes the address and the name unreadable.
     pub personal: Option<Sealed>,
     /// The reason that the caller gave.
     pub reason: String,
@@ -28,7 +28,7 @@ pub struct Seed {
     pub approval: Option<ApprovalId>,
 }
 
-/// The last record of a shard.
+/// Identifies the last record of a shard. A shard is the hash chain of one tenant's records, or of the fleet's records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Head {

@@ -1,10 +1,10 @@
 //! Records that describe an agent's group and tenants. The registry signs the records, and the agent stores them
 //! unchanged.
 //!
-//! The records are used to recover when the registry is lost.
+//! If the registry's data is lost, a restore uses these records to recover the groups and tenants.
 //!
-//! They omit display names, labels, and the key of a tenant's audit records. Erasing a tenant destroys that key, so no
-//! copy of it may stay on an agent.
+//! The records omit a tenant's display name, labels and audit key. Erasing a tenant must destroy the audit key, so no
+//! agent may keep a copy of the key.
 
 use std::collections::BTreeMap;
 
@@ -74,9 +74,9 @@ pub struct HostedGroup {
     /// Omitted for a group that never had a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
-    /// The encrypted key ring. A password may be encrypted with a key that is newer than the registry's backup, and a
-    /// restore needs the ring to decrypt such a password.
-    /// Omitted if no agent of the group can work with a key ring.
+    /// The encrypted key ring. A tenant's password may be encrypted with a key that was created after the registry's
+    /// last backup. A restore gets that key from this ring.
+    /// Omitted if no agent of the group supports key rings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_ring: Option<std::sync::Arc<crate::cluster::keys::Ring>>,
     /// Set for an external group. The hosting provider's CA is left out, because the agent that manages the server
@@ -180,8 +180,8 @@ impl HostedTenant {
     }
 }
 
-/// Whether both tenants would produce the same record. The pattern below lists every field of `Tenant`, so that a new
-/// field cannot be forgotten.
+/// Whether both tenants would produce the same record. The function destructures `Tenant` in full, so adding a field
+/// to `Tenant` causes a compile error here.
 pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
     let Tenant {
         id,
@@ -217,8 +217,8 @@ pub fn says_the_same(one: &Tenant, other: &Tenant) -> bool {
         && (credential, legal_hold, created) == (&other.credential, &other.legal_hold, &other.created)
 }
 
-/// Builds the record about a tenant that is sent to a group's agents. If `state` has neither the tenant nor its
-/// tombstone, this returns `None` rather than `Gone`: `state` may be stale, and the tenant may exist.
+/// Builds a tenant's record for the agents of `group`. If `state` has neither the tenant nor its tombstone, this
+/// returns `None` rather than `Gone`, because `state` may be stale and the tenant may exist.
 pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision, StatementBody)> {
     match state.tenants.get(id) {
         Some(tenant) if &tenant.placement.group == group || window::has_left(state, id, group) => {
@@ -230,13 +230,13 @@ pub fn of_tenant(state: &State, group: &Name, id: &TenantId) -> Option<(Revision
     }
 }
 
-/// Builds the record about a group that is sent to the group's own agents.
+/// Builds a group's record for the agents of that group.
 pub fn of_group(state: &State, group: &Group) -> Option<(Revision, StatementBody)> {
     let region = state.regions.get(&group.region)?.clone();
     let is_readable = group.members.iter().any(crate::cluster::keys::is_capable);
     let key_ring = state.keys.ring.clone().filter(|_| is_readable);
     let mut group = group.clone();
-    // Leave out the fields of cluster version 9, because an earlier release could not read a record that has them.
+    // Omit the fields that cluster version 9 added, because earlier releases cannot read a record with those fields.
     // Nothing is lost: the agent reports these fields again after a restore.
     for member in &mut group.members {
         member.facts.remove_version_9_fields();

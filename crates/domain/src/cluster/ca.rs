@@ -34,7 +34,8 @@ pub struct Ca {
     /// registry cannot renew the issuing CA automatically.
     pub root_key: Option<Sealed>,
     pub rotation: Option<Rotation>,
-    /// When the bundle of trusted roots last changed. A watch that began earlier has outdated roots.
+    /// The revision at which the bundle of trusted roots last changed. A client that opened its watch stream before
+    /// this revision received outdated roots.
     pub roots_changed: Revision,
     /// Roots that are no longer trusted. They are kept only to verify agents' records that were signed under them.
     pub retired_roots_pem: String,
@@ -98,12 +99,12 @@ pub struct Renew {
     pub replaces_pem: String,
     pub issuing_chain_pem: String,
     pub issuing_key: Sealed,
-    /// The root's key, if the registry is to hold it from now on.
+    /// If set, the registry stores this key as the root CA's key.
     pub root_key: Option<Sealed>,
 }
 
-/// The conditions under which a rotation may take its next step. They protect principals that do not yet use the
-/// current stage's roots and issuing CA, because the step would lock those principals out.
+/// The conditions under which a rotation may take its next step. A step that is taken too early locks out the
+/// principals that do not yet use the current stage's roots and issuing CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gate {
@@ -331,7 +332,8 @@ fn end(state: &mut State) -> Option<Hierarchy> {
 }
 
 impl Gate {
-    /// Refuses while a principal or token has not caught up, or the stage has not lasted long enough.
+    /// Checks that every principal and token has caught up with the stage, and that the stage has lasted `settle_ms`.
+    /// With `force`, the check always passes.
     pub fn check(self, state: &State, now: Stamp) -> Result<(), Refusal> {
         let Some(rotation) = state.ca.rotation.as_ref().filter(|_| !self.force) else {
             return Ok(());

@@ -80,6 +80,7 @@ pub fn missing_history(state: &State, tenant: &TenantId, since: Stamp) -> Option
         ));
     }
     let earlier = deleted_tenants::stays(state, tenant).iter().rfind(|stay| stay.left >= since)?;
+    // In this message, "it" is the tenant. An undeleted tenant has a new id, and each id has its own audit chain.
     Some(format!("it was undeleted, and its earlier records are in the chain of {}", earlier.database))
 }
 

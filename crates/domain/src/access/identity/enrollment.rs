@@ -1,5 +1,5 @@
-//! An enrollment token is a reusable join token. Any number of an application's replicas can use it until it is
-//! revoked.
+//! Enrollment tokens, which are reusable join tokens. Any number of replicas of an application can enroll with the
+//! same token until the token is revoked.
 //!
 //! All replicas share one principal, which is created together with the token. Enrolling never changes that principal,
 //! because the registry refuses a call if the caller's principal changes during the call. If one replica's enrollment
@@ -74,7 +74,8 @@ pub struct Enroll {
 }
 
 impl EnrollmentToken {
-    /// Whether a replica with this token trusts the nodes whose certificates chain to `root_pem`.
+    /// Whether the token pins the root certificate `root_pem`. A replica that enrolls with this token trusts only
+    /// registry nodes whose certificates chain to a pinned root.
     pub fn pins(&self, root_pem: &str) -> bool {
         self.roots.contains(&root_hash(root_pem))
     }

@@ -7,7 +7,8 @@
 //! | `token/NAME` | one bearer token | an admin |
 //!
 //! Each kind has its own namespace, so neither an API token nor a single sign-on user can take an enrolled person's
-//! name. Secrets are stored only as hashes, except for the provider's refresh tokens, which are stored encrypted.
+//! name. Secrets are stored only as hashes, except for the identity provider's refresh tokens, which are stored
+//! encrypted.
 
 pub mod enrollment;
 pub mod profile;
@@ -32,7 +33,7 @@ use crate::machine::state::{Change, State};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identities {
-    /// API tokens by principal. The principal holds the role and the tenants.
+    /// API tokens by principal. A token's role and accessible tenants are stored on its principal.
     pub tokens: OrdMap<String, token::ApiToken>,
     pub sessions: OrdMap<SessionId, session::Session>,
     /// The people who have used single sign-on, by principal.
@@ -57,7 +58,8 @@ pub struct Identities {
     /// address came from the identity provider has no entry. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub email_setters: OrdMap<String, BTreeSet<String>>,
-    /// When the provider withdrew each person's access. The next sign-in removes the entry. Not serialized while empty.
+    /// The people whose access the identity provider withdrew, with the time of the withdrawal. A person's next
+    /// sign-in removes the entry. Not serialized while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub refused: OrdMap<String, Stamp>,
 }
@@ -130,11 +132,11 @@ impl Command {
             Command::CreateLink(order) =>
                 Description::new(RELEASE_0_2, "session.link", on_fleet(KnowSelf), Effect::Plain)
                     .detail(move || session::id_of(&order.secret_hash).to_string()),
-            // The state machine verifies the link.
+            // The link is the caller's credential, and `session::redeem_link` verifies it.
             Command::RedeemLink(order) =>
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
                     .detail(move || order.summary()),
-            // The proposing node has verified an ID token.
+            // The caller's credential is an ID token, which the node verified before it proposed this command.
             Command::SignIn(order) =>
                 Description::new(RELEASE_0_2, "session.sign_in", Requirement::Token, Effect::Plain)
                     .since_if(RELEASE_0_3, order.details.is_some())
@@ -179,7 +181,8 @@ pub fn is_enrolled(state: &State, principal: &str) -> bool {
     !state.identities.tokens.contains_key(principal) && !state.identities.people.contains_key(principal)
 }
 
-/// The principals that created the API token or the join tokens of `principal`, plus their own creators, recursively.
+/// Returns the principals that created the API token or the join tokens of `principal`, directly or through a chain of
+/// other principals.
 /// Any of these creators could have kept a token's secret, and could use that secret to act as `principal`.
 ///
 /// Join tokens from before cluster version 10 have no recorded creator.

@@ -12,8 +12,8 @@ use crate::machine::state::{Change, State};
 
 /// The longest name or address.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The maximum number of former addresses stored per principal. A full list accepts no more addresses, so a person
-/// cannot push an old address out of the list by changing their address many times.
+/// The maximum number of former addresses stored per principal. A full list keeps its oldest addresses and ignores new
+/// ones. Otherwise, a person could erase an old address by changing their address many times.
 const FORMER_EMAILS_MAX: usize = 16;
 
 /// A person's name and e-mail address. Neither grants any rights, because a person may be able to choose both.
@@ -81,15 +81,16 @@ pub fn holder<'a>(state: &'a State, id: &'a str) -> &'a str {
     token.map_or(id, |token| &token.creator)
 }
 
-/// Refuses an approver who is, or may be, the requester under another identity.
+/// Checks that an approver and a requester are two different people. Fails if both principals belong to the same
+/// person, or might belong to the same person.
 pub(crate) fn check_other_person(state: &State, approver: &str, requester: &str) -> Result<(), Refusal> {
     if state.cluster.version < version::RELEASE_0_3 {
         return Ok(());
     }
     let person = holder(state, requester);
     let uses_sso = |id: &str| state.identities.people.contains_key(id);
-    // An enrolled person usually also has an account at the provider, so a certificate and a single sign-on identity
-    // may belong to one person.
+    // A person who enrolled with a certificate usually also has an account at the identity provider. So if only one
+    // of the two principals uses single sign-on, both may belong to the same person.
     let may_be_one = is_person(person) && uses_sso(approver) != uses_sso(person);
     let unknown = [approver, person].into_iter().find(|id| emails(state, id).is_empty());
     let pair = [approver, person];

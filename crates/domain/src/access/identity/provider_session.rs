@@ -15,7 +15,7 @@ use crate::secret::Sealed;
 pub struct ProviderSession {
     /// The hash of the issuer and the client id. If either of them changes, the refresh token is no longer used.
     pub client: Hash,
-    /// The hash of the issuer and the claim `sid`.
+    /// The hash of the issuer and the `sid` claim, which is the provider's id for the session.
     pub sid: Option<Hash>,
     /// When the first ID token was issued, in seconds by the provider's clock.
     pub issued_s: u64,
@@ -55,7 +55,7 @@ pub struct Refresh {
     pub is_confirmed: bool,
 }
 
-/// A verified logout token. It names a person, one of the provider's sessions, or both.
+/// A verified logout token from the identity provider. It identifies a person, a session at the provider, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Logout {
     pub subject: Option<Hash>,
@@ -83,8 +83,8 @@ pub fn due(
 }
 
 impl Logout {
-    /// One command for each session that this logout ends. Sessions that began after the logout token was issued stay
-    /// open, so replaying the token does not end them.
+    /// Returns one command for each session that this logout ends. Sessions that began after the logout token was
+    /// issued are left open. This prevents a replayed token from ending newer sessions.
     pub fn withdrawals(&self, state: &State) -> Vec<Withdraw> {
         let is_named = |(id, own): &(&SessionId, &Session)| {
             let remote = state.identities.provider_sessions.get(*id);

@@ -37,14 +37,14 @@ pub struct Limits {
 #[serde(deny_unknown_fields)]
 pub struct Session {
     pub principal: String,
-    /// The principal's `rev` when the session began. The session ends when that `rev` changes. Enrolling the same name
-    /// again also raises `rev`, so it cannot revive the session.
+    /// The principal's revision (`rev`) when the session began. The session ends when the revision changes. If a
+    /// revoked principal enrolls again, its revision rises again, so its old sessions stay closed.
     pub principal_rev: u64,
     pub kind: Kind,
     /// The hash of the link's secret, the cookie or the certificate.
     pub secret_hash: Hash,
-    /// The session that created the sign-in link. The link passes this field on to the browser session that it starts.
-    /// When the parent ends, the link and the browser session end too.
+    /// For a sign-in link, the session that created the link. A browser session inherits the parent of the link that
+    /// started it. When the parent ends, the link and the browser session end too.
     pub parent: Option<SessionId>,
     /// When the person signed in at the identity provider. `None` if the person did not use single sign-on, but
     /// created the sign-in link with an enrolled certificate.
@@ -62,8 +62,8 @@ impl Session {
         self.kind == Kind::Browser && now.millis_since(self.last_used.max(seen)) >= self.idle_ms
     }
 
-    /// Whether the session has reached its idle limit on every node. Nodes do not record a use in State until the time
-    /// that `touch_due` returns. To be safe, this function assumes that some node saw a use at that time.
+    /// Whether the session has reached its idle limit on every node. Uses before the time `touch_due` are not recorded
+    /// in `State`. To be safe, this function therefore assumes that the session was last used at `touch_due`.
     pub fn is_idle_everywhere(&self, now: Stamp) -> bool {
         self.is_idle(self.touch_due(), now)
     }
@@ -120,7 +120,8 @@ pub fn has_ended(state: &State, secret_hash: &Hash, now: Stamp) -> bool {
     session.is_some_and(|session| session.secret_hash == *secret_hash && !is_open(state, session, now))
 }
 
-/// Whether a session has not expired, its principal's rights are unchanged, and its parent (if any) still exists.
+/// Whether a session is still valid: it has not expired, its principal's rights are unchanged, and its parent (if any)
+/// still exists.
 pub fn is_open(state: &State, session: &Session, now: Stamp) -> bool {
     let principal = state.principals.get(&session.principal);
     let exists = |parent: &SessionId| state.identities.sessions.contains_key(parent);
@@ -216,8 +217,9 @@ pub(super) fn start(state: &mut State, at: Stamp, session: Session) -> Change {
     change
 }
 
-/// Records a use of a session. The proposing node checks the idle limit, and this function does not. Uses cannot be
-/// recorded while there is no quorum, so the proposing node may know of uses that are missing from State.
+/// Records a use of a session. This function does not check the idle limit, because `State` misses the uses that
+/// happened while there was no quorum. The node that proposes the command may know of such uses, so that node checks
+/// the limit.
 pub(super) fn touch(state: &mut State, at: Stamp, actor: &str, id: &SessionId) -> Change {
     match state.identities.sessions.get_mut(id) {
         Some(session) if session.principal == actor && session.touch_due() <= at => {

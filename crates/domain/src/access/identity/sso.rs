@@ -63,14 +63,15 @@ impl SignIn {
     }
 }
 
-/// Identifies a person by the only two claims that OIDC guarantees to be stable and unique.
+/// Identifies a person by hashing the claims `iss` and `sub`. OIDC guarantees only this pair to be stable and unique.
 pub fn subject(issuer: &str, subject: &str) -> Hash {
     digest::of(&(issuer, subject))
 }
 
 /// The principal of a subject. A new principal's name is the user name plus a suffix derived from the subject.
 ///
-/// Users may be able to choose their user name. Without the suffix, a user could pick a name that a policy trusts.
+/// Users may be able to choose their user name. Without the suffix, a user could pick a name to which an access policy
+/// grants rights.
 pub fn principal(state: &State, subject: &Hash, user_name: &str) -> String {
     if let Some(known) = known_principal(state, subject) {
         return known.clone();

@@ -48,8 +48,8 @@ pub struct Request {
     pub tenant: Option<TenantId>,
     /// The tenant's slug, or the number of tenants if there are several.
     pub target: String,
-    /// The affected tenants. Policies that restrict who may approve are evaluated against this list. If the policies
-    /// cannot tell several tenants apart, only one of those tenants is listed.
+    /// The affected tenants. Policies that restrict approvers are evaluated against this list. Tenants that look
+    /// identical to the policies share one entry.
     pub resources: Vec<Resource>,
     /// The request's fields as JSON, without secrets.
     pub fields: String,
@@ -134,8 +134,8 @@ pub struct Decide {
 /// The audit action for reading a tenant's error messages in full. Such messages may quote the tenant's rows.
 pub const READ_ERRORS: &str = "tenant.read_errors";
 
-/// Whether the principal's role may run this command only with an admin's approval. Such a command needs approval even
-/// if no policy requires it.
+/// Whether this command would let the principal read a tenant's rows, and the principal's role allows that only with
+/// an admin's approval. Such a command needs approval even if no policy requires approval.
 pub fn is_access_request(state: &State, principal: &str, command: &Command) -> bool {
     let reads_rows = match command {
         Command::Witness(record) => record.action == READ_ERRORS,
@@ -236,7 +236,7 @@ fn check_second_person(state: &State, approver: &str, requester: &str) -> Result
     Err(Refusal::Forbidden(format!("{why}{ASK_ANOTHER_PERSON}")))
 }
 
-/// Refuses unless the actor may use this approval now.
+/// Checks that the actor may use this approval now.
 pub(crate) fn check_usable(state: &State, actor: &str, id: &ApprovalId) -> Result<(), Refusal> {
     let approval = get(state, id)?;
     if approval.requester != actor {
@@ -292,6 +292,7 @@ fn wrong_state(id: &ApprovalId, status: Status) -> Refusal {
     let next = match status {
         Status::Pending => "wait for a decision",
         Status::Approved => "the requester can now repeat the request",
+        // In this message, "a new one" is a new approval.
         Status::Rejected | Status::Used | Status::Expired => "repeating the request asks for a new one",
     };
     Refusal::ApprovalState(format!("approval {id} is {}; {next}", status.as_str()))

@@ -1,4 +1,4 @@
-//! Finds the admins whom no policy can lock out.
+//! Decides which admins may always change the access policies, so that a bad policy cannot lock everyone out.
 
 use crate::access::identity;
 use crate::access::role::Role;
@@ -11,7 +11,7 @@ pub const RECOVERY_MS: u64 = 3_600_000;
 
 /// Whether policies exist and this join token is a recovery token, with which an admin regains access.
 ///
-/// A recovery token is recognized by its creator, which is a node. A node creates a join token for a person only when
+/// A person's join token is a recovery token if a registry node created it. A node creates such a token only when
 /// someone presents the root key.
 pub(crate) fn is_recovery(state: &State, id: &TokenId) -> bool {
     let creator = state.identities.invitations.get(id);

@@ -76,7 +76,8 @@ pub enum Order {
     RecordRefusal(RefusedCall),
 }
 
-/// A refused call or sign-in, or a summary of several refusals. Applying this command only writes an audit record.
+/// A refused call or sign-in, or a summary of several refusals. It is written to the audit log and changes nothing
+/// else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RefusedCall {
@@ -145,8 +146,8 @@ fn store(state: &mut State, at: Stamp, actor: &str, name: Name, text: String) ->
     Ok(changed(state, &name))
 }
 
-/// Raises the policy revision. As a result, `apply` refuses any pending command that was authorized under the former
-/// policies.
+/// Updates the digest and raises the policy revision. Each command carries the policy revision under which it was
+/// authorized, so the state machine then refuses pending commands that were authorized under the old policies.
 fn changed(state: &mut State, name: &Name) -> Change {
     let documents = state.policies.documents.iter();
     let texts: Vec<_> = documents.map(|(name, known)| (name, &known.text)).collect();

@@ -3,12 +3,13 @@
 //! ```text
 //! audit/marker                                                           shows that the folder is mounted
 //! audit/postgres/2026-12-29/t_0123456789ab/LAST_FIRST_MEMBER_SEQUENCE_PART_HASH.v1   one tenant's part of a segment
-//! audit/postgres/2026-12-29/server/…                                     the same for a part without a tenant
-//! audit/members/MEMBER/ENTRY.v1                                          the segment without any part, written last
+//! audit/postgres/2026-12-29/server/…                                     a part that belongs to no tenant
+//! audit/members/MEMBER/ENTRY.v1                                          the segment minus its parts, written last
 //! ```
 //!
-//! A segment is a batch of one member's audit records, divided into parts by tenant. Each object except the marker is
-//! an encoded `AuditSegment`, followed by a tag of [`TAG_BYTES`] bytes that only the registry can check.
+//! A member is one PostgreSQL server of a group. A segment is a batch of one member's audit records, divided into
+//! parts by tenant. Each object except the marker is an encoded `AuditSegment`, followed by an authentication tag of
+//! [`TAG_BYTES`] bytes. Only the registry can verify the tag.
 
 use crate::digest::Hash;
 use crate::ids::{Stamp, TenantId};
@@ -45,7 +46,8 @@ pub struct PartName {
     pub first: Stamp,
     /// Identifies the part. The ids of one member's parts sort in the order of that member's hash chain.
     pub id: String,
-    /// `None` if the part concerns the server, or a tenant that the member may not report on.
+    /// `None` if the part's records are about the server itself. Also `None` if the member is not allowed to send
+    /// records for the tenant that the part names.
     pub tenant: Option<TenantId>,
 }
 

@@ -1,6 +1,7 @@
 //! Tracks the store that keeps PostgreSQL's audit records, and the last segment that each member has stored there.
 //!
-//! A member sends its records in segments, which are chained by hash. The records themselves are not in State.
+//! A member is one PostgreSQL server of a group. It sends its records in batches, called segments, which are chained
+//! by hash. The records themselves are not in `State`.
 
 pub mod layout;
 pub mod regional;
@@ -123,9 +124,9 @@ pub enum Order {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// This backup store becomes the audit store of its region.
+    /// A backup store that becomes the audit store of its region.
     pub regional_store: Option<Name>,
-    /// This region uses the fleet's store again.
+    /// A region that goes back to using the fleet's audit store.
     pub clear_region: Option<Name>,
     pub verify_every_ms: Option<u64>,
     /// Accepts the problems that the last verification found.
@@ -231,8 +232,9 @@ impl Order {
     }
 }
 
-/// Chooses the fleet's audit store. If `setting` names a store, that store is chosen. If `setting` is empty, the store
-/// in use is kept. If no store is in use, this picks the oldest store that is not a copy of another store.
+/// Chooses the fleet's audit store. `setting` is the value of `audit.store`; if it names a store, that store is
+/// chosen. If it is empty, the store in use is kept. If no store is in use either, this picks the oldest store that is
+/// not a copy of another store.
 pub fn choose<'a>(state: &'a State, setting: &str) -> Result<&'a Store, String> {
     let mut stores = state.backup_stores.values();
     if !setting.is_empty() {

@@ -1,7 +1,7 @@
-//! The regions that keep their members' audit records in a store of their own.
+//! Regional audit stores. A region can have its own store for audit records instead of using the fleet's store.
 //!
-//! A member's records go to the store of the region that the member is in. While that store cannot be used, the
-//! records wait on the member. They never go to another store.
+//! The records of a member (one PostgreSQL server) go to the store of the member's region. While that store is
+//! unavailable, the member keeps the records. They never go to another store.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ pub fn present(state: &State) -> impl Iterator<Item = (&Name, &UsedStore)> {
 }
 
 /// The store that a region's records go to. `None` means the fleet's store. An error means that the region's store was
-/// removed, so the records must wait on the members.
+/// removed, so the members must keep their records until the region has a store again.
 pub fn choose<'a>(state: &'a State, region: &Name) -> Result<Option<&'a Store>, String> {
     let Some(own) = state.audit_regions.own(region) else {
         return Ok(None);
@@ -115,8 +115,8 @@ pub fn all(state: &State) -> Vec<&UsedStore> {
     distinct(state.audit_store.used.iter().rev().chain(&state.audit_regions.used))
 }
 
-/// The stores that may hold the records of a region's members. For a removed member, whose region is unknown, pass
-/// `None` to get all stores.
+/// The stores that may hold the records of a region's members. If `region` is `None`, returns all stores. Pass `None`
+/// when the region is unknown, as it is for a removed member.
 pub fn holding<'a>(state: &'a State, region: Option<&Name>) -> Vec<&'a UsedStore> {
     region.map_or_else(|| all(state), |region| written_since(state, region, Stamp(0)))
 }

@@ -26,8 +26,8 @@ pub struct Report {
     pub gaps: Vec<String>,
     /// The last person who opened psql as superuser within the past hour.
     pub emergency_access: Option<String>,
-    /// Set while the member has segments that wait to be stored. No segment of this member has been stored since this
-    /// time.
+    /// Set while the member has segments (batches of audit records) that are waiting to be stored. None of the
+    /// member's segments has been stored since this time.
     pub stalled_since: Option<Stamp>,
     /// The member has more segments waiting than it was able to send.
     pub has_backlog: bool,

@@ -1,5 +1,5 @@
-//! Searches both audit logs. `Event` is a record of either log, `Filter` selects events, and `Hits` collects one page
-//! of results.
+//! Searches the registry's and PostgreSQL's audit logs. `Event` is a record of either log, `Filter` selects events,
+//! and `Hits` collects one page of results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -219,8 +219,8 @@ impl Filter {
 
 /// Collects one page of the newest matching events whose keys are below `before`.
 ///
-/// Each source passes its events to [`Hits::offer`], newest first. A source stops when older events can no longer be
-/// on the page, or when the source runs out of time.
+/// A search reads events from several sources, and passes each source's events to [`Hits::offer`], newest first. It
+/// stops reading a source when older events can no longer be on the page, or when time runs out.
 #[derive(Clone, Debug)]
 pub struct Hits {
     filter: Filter,
@@ -230,7 +230,8 @@ pub struct Hits {
     size: usize,
     /// Holds up to one event more than a page. The extra event shows that another page follows.
     events: BTreeMap<Key, Event>,
-    /// A source stopped at this key, so the page must not include older events.
+    /// The search stopped reading one of its sources at this key. The page must end here, because older events from
+    /// that source are missing.
     floor: Option<Key>,
 }
 

@@ -6,8 +6,8 @@ use crate::machine::operation::{Executor, Operation, StepAssignee};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// Whether the member's group has or had a database of the tenant. Former groups count because their audit records can
-/// arrive long after the tenant was moved or deleted.
+/// Whether the member's group hosts the tenant's database, or hosted it in the past. The past counts because audit
+/// records can arrive long after the tenant was moved or deleted.
 pub fn may_report(state: &State, member: &Name, tenant: &TenantId) -> bool {
     let Some(group) = state.group_of_agent(member) else {
         return false;

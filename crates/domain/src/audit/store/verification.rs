@@ -92,7 +92,7 @@ impl Verification {
     }
 
     pub(super) fn record(&mut self, attempt: Attempt, at: Stamp) {
-        // If the attempt could not read every store, keep the known problems. They may be in a store that it missed.
+        // If the attempt could not read every store, keep the known problems, because they may be in an unread store.
         if attempt.error.is_none() || self.problems.is_none() {
             self.problems = attempt.problems;
         }

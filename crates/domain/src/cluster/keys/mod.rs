@@ -5,8 +5,9 @@
 //!                                                                 ├─► ReportNode    each node's data key
 //!                                                                 └─► ReportStore   the keys in each backup store
 //! ```
-//! A ring is encrypted before it is proposed, so this module never sees a key. To "open" a ring is to decrypt it. A
-//! cluster has no ring until its keys are first changed.
+//! A ring is encrypted before it is proposed, so this module never sees a key. To "open" a ring is to decrypt it,
+//! using the ring's provider (a key file, Vault or KMS). Each change makes a new ring with a higher generation number.
+//! A cluster has no ring until its keys are first changed.
 
 pub mod envelopes;
 pub mod needs;
@@ -61,10 +62,10 @@ pub struct Keys {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeReport {
-    /// The generation of the pending ring that the node has opened and saved. The node opens the pending ring with
-    /// that ring's own provider, which may differ from the current provider.
+    /// The generation of the last pending ring that the node has opened and saved. If the pending ring changes the
+    /// provider, the node must open it with the new provider.
     pub staged: u64,
-    /// The generation that the node encrypts with. The node's own data key is encrypted with this generation too.
+    /// The generation of the ring that the node uses for encryption. That ring also encrypts the node's own data key.
     pub active: u64,
     /// Why the node cannot proceed. Empty if there is no error.
     pub error: String,
@@ -153,7 +154,7 @@ impl Keys {
         report.filter(|report| report.store_revision == store.revision)
     }
 
-    /// The generation of the ring that encrypts a store's key objects, according to the last report about the store.
+    /// The generation of the ring that encrypts the key objects in a store, according to the store's last report.
     pub fn generation_of(&self, store: &Store) -> u64 {
         self.report_of(store).map_or(0, |report| report.generation)
     }
@@ -285,7 +286,8 @@ pub fn is_capable(member: &Member) -> bool {
     member.facts.steps.contains(CAPABILITY)
 }
 
-/// Checks that a new ring can be staged now. Refuses if another change is pending, or if an agent is too old.
+/// Checks that a new ring can be staged now. Fails if another change is pending, or if an agent is too old to support
+/// key rings.
 pub fn check_idle(state: &State) -> Result<(), Refusal> {
     if state.keys.pending.is_some() {
         let why =
@@ -316,8 +318,8 @@ fn stage(state: &mut State, ring: Arc<Ring>) -> Result<(), Refusal> {
         Some(old) => (old.provider.clone(), old.recovery.is_some()),
         None => (Provider::first_file(&ring.first), false),
     };
-    // The operator's offline copy of `root.key` cannot open a ring that another provider protects. So the provider
-    // may change only if both the old and the new ring have a recovery key.
+    // After a change of provider, the operator's offline copy of `root.key` cannot open the ring, so the operator
+    // needs a recovery key for emergencies. Both the old and the new ring must have a recovery key.
     if ring.provider != provider && !(had_recovery && ring.recovery.is_some()) {
         return refused(
             "the root.key in your safe will not open what is written with another provider; first create a \
@@ -375,7 +377,8 @@ fn activate(state: &mut State, at: Stamp, generation: u64) {
     state.keys.stores = reports.collect();
     state.keys.pending = None;
     state.keys.ring = Some(ring);
-    // A group's signed record holds the ring. Mark every group as modified, so that its agents get a new record.
+    // Each agent stores a signed record of its group, and that record includes the ring. Mark every group as
+    // modified, so that the agents get new records.
     for mut group in state.groups.clone().values().cloned() {
         group.modified = state.revision.next();
         state.groups.insert(group.name.clone(), group);

@@ -13,16 +13,16 @@ use crate::machine::state::State;
 use crate::secret::Sealed;
 use crate::tenant::Tenant;
 
-/// The most tenants in one command.
+/// The maximum number of tenants in one batch.
 pub const TENANTS_MAX: usize = 64;
-/// A batch of secrets from outside the tenants' rows is full once it reaches this many bytes.
+/// The size limit of a batch of secrets from outside `State::tenants`.
 const OTHERS_BYTES_MAX: usize = 256 << 10;
 
-/// One batch of re-encrypted secrets, either from some tenants' rows or from the rest of State.
+/// One batch of re-encrypted secrets. They come either from `State::tenants` or from the rest of `State`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rewrap {
-    /// The tenants that own the secrets. Empty if the secrets come from outside the tenants' rows.
+    /// The tenants that own the secrets. Empty if the secrets come from outside `State::tenants`.
     pub tenants: Vec<TenantId>,
     pub secrets: Vec<Rewrapped>,
 }
@@ -37,7 +37,7 @@ pub struct Rewrapped {
     pub sealed: Sealed,
 }
 
-/// Calls `visit` for each secret outside the tenants' rows. If you add a secret field to State, add it here too.
+/// Calls `visit` for each secret outside `State::tenants`. If you add a secret field to `State`, add it here too.
 fn visit_others(state: &mut State, visit: &mut dyn FnMut(&mut Sealed)) {
     state.cluster.issuing_key.iter_mut().for_each(&mut *visit);
     state.cluster.audit_key.iter_mut().for_each(&mut *visit);
@@ -93,8 +93,9 @@ pub(super) fn of_tenant(tenant: &Tenant) -> [&Sealed; 3] {
     [&tenant.credential.a, &tenant.credential.b, &tenant.audit_key]
 }
 
-/// Plans the next batch to re-encrypt with the key `current`. The batch takes the tenants whose ids follow `after`.
-/// When none of those tenants needs re-encryption, the batch takes the secrets outside the tenants' rows.
+/// Plans the next batch of secrets to re-encrypt with the key `current`. The batch contains secrets of the tenants
+/// whose ids follow `after`. If none of those tenants needs re-encryption, the batch contains secrets from outside
+/// `State::tenants`.
 ///
 /// `reseal` returns `None` for a secret that it cannot decrypt, which is then left as it is.
 pub fn plan(
@@ -156,7 +157,8 @@ pub fn apply(state: &mut State, order: &Rewrap, revision: Revision) -> bool {
         let credential = &mut tenant.credential;
         let replaced = [&mut credential.a, &mut credential.b, &mut tenant.audit_key].map(replace);
         if replaced.contains(&true) {
-            // The tenant's signed record holds the encrypted passwords, so the record must be sent to the agents again.
+            // Agents store a signed record of the tenant, which includes the encrypted passwords. Mark the tenant as
+            // modified, so that the agents get a new record.
             tenant.modified = revision;
             state.tenants.insert(id.clone(), Arc::new(tenant));
             happened = true;

@@ -52,7 +52,7 @@ pub enum Kind {
     Backup,
 }
 
-/// The key that decrypts a ring's body, encrypted so that the recovery key can decrypt it.
+/// A second copy of the key that decrypts a ring's `body`. The recovery key can decrypt this copy without the provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
@@ -69,7 +69,8 @@ pub struct FormerFile {
     pub path: String,
 }
 
-/// The provider that protects a ring. It holds the paths of credential files, never the credentials.
+/// The provider that protects a ring: a key file, Vault or KMS. This struct holds only the paths of credential files,
+/// never the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Provider {

@@ -1,11 +1,11 @@
-//! The cluster version, which determines the commands that may be proposed and the releases that nodes may run.
+//! The cluster version. It determines which commands may be proposed and which releases the nodes may run.
 //!
 //! ```text
 //! each node reports (min ..= max) ─► plan::plan: all reported recently ─► RaiseVersion ─► State.cluster.version
 //!                    a command of a later version is refused until then ◄───────────────────────┘
 //! ```
 //! A node that supports a version can read every command, field and format that may be written at that version. A new
-//! command, field or format needs a new version: a number in `reeve_types::version`, and a line in
+//! command, field or format needs a new version. Add the version's number to `reeve_types::version`, and add a line to
 //! `tests/golden/since.txt`.
 
 pub mod plan;
@@ -34,8 +34,8 @@ pub fn reads_entry(known: Versions, format: u16) -> bool {
     ENTRY_FORMATS.iter().any(|(since, written)| *written == format && *since <= known.max)
 }
 
-/// The lowest cluster version at which a command may be proposed. If the command uses a field that was added in a
-/// later version, returns that later version.
+/// The lowest cluster version at which a command may be proposed. The result also depends on the command's content,
+/// because some fields are newer than the command itself.
 pub fn since(command: &Command) -> u32 {
     command.describe().since
 }

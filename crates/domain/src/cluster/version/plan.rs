@@ -24,7 +24,7 @@ pub enum Reason {
     Silent(Vec<NodeId>),
     /// These nodes support no higher version.
     Behind(Vec<NodeId>),
-    /// The newest nodes no longer support the highest version that the oldest nodes support.
+    /// The nodes have no version in common: one node needs at least `needed`, but another supports at most `known`.
     Apart { needed: u32, known: u32 },
 }
 

@@ -50,11 +50,11 @@ pub fn database(
     let name = tenant.map_or(SERVER, |tenant| tenant.id.as_str());
     let check = report.and_then(|report| report.get(name));
     let damage = integrity::damage(state, &member.name, name);
-    // A report may show damage that State has not recorded yet.
+    // The agent's report may show damage that the replicated State has not recorded yet.
     let found = damage.map(|damage| damage.detail.as_str());
     let found = found.or(check.and_then(|check| check.damage.as_deref()));
-    // The latest check may have found no damage, while State still records the old damage. Show that check as pending
-    // until State is updated. Otherwise the caller would think that the latest check found the damage.
+    // State may still record old damage although the latest check found no damage. In that case, show the check as
+    // pending until State is updated. Otherwise the caller would think that the latest check found the damage.
     let is_ending = check.zip(damage).is_some_and(|(check, damage)| check.ends(damage));
     let gap = match check {
         _ if features::lacks(state, &group.name, Feature::IntegrityChecks) => {

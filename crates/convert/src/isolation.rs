@@ -102,7 +102,8 @@ pub fn scope(from: &CheckCoverage) -> v1::session_request::Scope {
 
 /// Reads the coverage of an isolation check.
 ///
-/// If `wire` is unset, the check covered everything except the login probes and the checks inside databases.
+/// If `wire` is `None`, the check counts as complete, except that it probed no logins and did not look inside any
+/// database.
 pub fn scope_from_wire(wire: Option<v1::session_request::Scope>) -> Result<CheckCoverage, BadField> {
     let wire = wire.unwrap_or_default();
     let read = |field: &str, all: Vec<String>| -> Result<BTreeSet<TenantId>, BadField> {

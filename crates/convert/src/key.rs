@@ -1,4 +1,5 @@
-//! Builds the "subject" of a key change, which is a text that identifies the change.
+//! Builds the "subject" for a change of the key provider or the recovery key. The subject is a string that identifies
+//! the change.
 //!
 //! A caller who requests the change must prove that they can decrypt the key ring. The proof is derived from the
 //! subject, so it cannot be reused for a different change.

@@ -1,4 +1,4 @@
-//! Converts masking rules, and the record of a tenant that is a copy of another.
+//! Converts masking rules, and the metadata of tenant copies.
 
 use std::collections::BTreeMap;
 
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_says_what_is_wrong_with_a_rule() {
+    fn the_error_explains_why_a_rule_is_invalid() {
         let (keep, huge) = (("c", "keep", "", 0), "x".repeat(BYTES_MAX));
         let one = |column| vec![table("s.t", &[column])];
         for (tables, message) in [

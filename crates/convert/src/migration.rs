@@ -17,8 +17,8 @@ const WORD_BYTES_MAX: usize = 1_024;
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 const RETRY_FOR_MAX: Duration = Duration::from_secs(12 * 3_600);
 
-/// The input of the step `change_schema`. An operator's repair of a half-applied migration is sent only with the first
-/// attempt, so that a retry does not repeat the repair.
+/// The input of the step `change_schema`. An operator may have chosen how to repair a half-applied migration. That
+/// choice is sent only with the step's first attempt, so that a retry does not repeat the repair.
 pub(super) fn change_schema(state: &State, operation: &Operation, task: &Migrate) -> v1::ChangeSchema {
     let is_first = operation.open_step().is_some_and(|(step, _)| step.attempt == 1);
     let action = match task.repair.filter(|_| is_first) {

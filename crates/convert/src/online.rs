@@ -31,9 +31,9 @@ const VERIFIER_BYTES_MAX: usize = 256;
 
 /// Reads the options of a move, a drain or an upgrade.
 ///
-/// A cluster whose version is below release 0.3 cannot store options, so the result is normally `None` for such a
-/// cluster. But if the request sets a pause limit, a manual switch or `online_only`, the options are returned anyway,
-/// so that they are not silently ignored.
+/// Returns `None` if the cluster version is older than that of release 0.3, because such a cluster cannot store
+/// options. The exception is a request that sets a pause limit, a manual switch or `online_only`. Those options must
+/// not be silently ignored, so they are always returned.
 pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Result<Option<Options>, BadField> {
     let options = match wire {
         None => Options::default(),
@@ -60,8 +60,8 @@ pub fn options_from_wire(state: &State, wire: Option<&v1::MoveOptions>) -> Resul
     Ok((state.cluster.version >= version::RELEASE_0_3 || !is_plain).then_some(options))
 }
 
-/// Reads the switch mode of an import that follows its source. Such an import keeps replicating the source's changes.
-/// Returns `None` for any other import.
+/// Reads the switch mode of an import with `follow` set. Such an import keeps replicating changes from its source.
+/// Returns `None` if `follow` is not set.
 pub fn follow_from_wire(wire: &v1::Import) -> Result<Option<SwitchMode>, BadField> {
     let mode = switch_mode("import.switch_mode", wire.switch_mode)?;
     match (wire.follow, mode) {
@@ -113,8 +113,8 @@ fn options(from: Options) -> v1::MoveOptions {
     }
 }
 
-/// The status of an operation that moves a tenant, plans a move, or runs an import that follows its source. `progress`
-/// is the agent's report about the running step, if there is a report.
+/// The status of a move, of the planning of a move, or of an import that keeps replicating from its source. `progress`
+/// is the agent's report about the running step, if any.
 pub fn status(
     state: &State,
     operation: &Operation,
@@ -279,7 +279,7 @@ pub(super) fn published_from_wire(wire: v1::ChangesPublished) -> Result<StepResu
     }
 }
 
-/// The input of the steps that are specific to online moves, and to imports that follow their source.
+/// Builds the input of a step that only online moves and replicating imports use. Returns `None` for other steps.
 pub(super) fn input(state: &State, operation: &Operation, goal: Goal) -> Option<Input> {
     let known = online::of(operation)?;
     let database = backup::staged_database(&operation.tenant, &operation.id);

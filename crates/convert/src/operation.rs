@@ -168,7 +168,7 @@ pub fn operation_limits_from_wire(wire: v1::OperationLimits) -> Limits {
     Limits { per_server: wire.per_server, per_region: wire.per_region }
 }
 
-/// Reads a state to filter by. `None` if it is unset.
+/// Reads the operation state in a request's filter. Returns `None` if the state is unset.
 pub fn operation_status_from_wire(wire: v1::operation::State) -> Option<Status> {
     match wire {
         v1::operation::State::Running => Some(Status::Running),

@@ -18,7 +18,7 @@ pub fn state(status: Status) -> v1::tenant::State {
     }
 }
 
-/// Converts a resolution, and keeps only the endpoints in `network`.
+/// Converts a resolution. The result includes only the endpoints that belong to `network`.
 ///
 /// `server_ca_pem` is the CA that the resolution's [`Trust`] refers to. Pass an empty string if the client already has
 /// that CA.

@@ -90,7 +90,7 @@ pub fn schema_summary(state: &State, name: &Name, tenant_count: u32) -> v1::Sche
     }
 }
 
-/// Reads a push.
+/// Reads a request to push migrations to a channel.
 pub fn push_from_wire(wire: &v1::PushSchemaRequest) -> Result<Push, BadField> {
     let channel = Name::parse(&wire.channel).map_err(|error| BadField::new("channel", error))?;
     required_line("layout", &wire.layout, LAYOUT_BYTES_MAX)?;

@@ -25,7 +25,7 @@ use reeve_proto::v1;
 use reeve_proto::v1::step_order::Input;
 
 const CHECKSUM_BYTES_MAX: usize = 128;
-/// This exceeds the number of versions that a schema channel can have.
+/// This limit is higher than the number of versions that a schema channel can have.
 const LATER_VERSIONS_MAX: usize = 20_000;
 const DIFFERENCE_CHARS_MAX: usize = 400;
 
@@ -131,7 +131,10 @@ fn mark_deletion(state: &State, operation: &Operation) -> Option<v1::MarkDeletio
     })
 }
 
-/// A reclaim names its database on purpose, so only an erasure forbids it.
+/// Builds the check for a marker in the backup stores that shows that the tenant was deleted or erased.
+///
+/// Normally, either marker fails the step. But in a reclaim, an operator has explicitly chosen to register this
+/// database as a tenant again. A deletion marker then causes only a warning.
 fn check_deletion(state: &State, operation: &Operation, is_reclaim: bool) -> Option<v1::CheckDeletion> {
     let tenant = state.tenant(&operation.tenant).ok()?;
     Some(v1::CheckDeletion {
@@ -268,7 +271,7 @@ fn move_input(state: &State, operation: &Operation, task: &Move, goal: Goal) -> 
     }))
 }
 
-/// The input of the steps that load a backup on a move's target group, and retire the database on its source group.
+/// The input of a move's steps that load the backup on the target group and retire the database on the source group.
 fn arrival_input(
     operation: &Operation,
     source: &BackupRef,
@@ -305,8 +308,10 @@ fn load_backup(database: String, backup: &BackupRef) -> v1::LoadDatabase {
     }
 }
 
-/// Every agent reads `accept_differences` as "accept everything". An agent that does not know the narrower field
-/// therefore accepts no difference, instead of too many.
+/// Sets which differences the load may accept.
+///
+/// `accept_differences` means "accept everything", so `Accept::Definitions` sets only `accept_definition_differences`.
+/// An older agent ignores that field and accepts no difference, which is the safe choice.
 fn accepting(accept: Accept, load: v1::LoadDatabase) -> Input {
     Input::LoadDatabase(v1::LoadDatabase {
         accept_differences: accept.allows_rows(),

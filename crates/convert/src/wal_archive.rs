@@ -80,7 +80,8 @@ pub fn archive_ref_from_wire(field: &str, wire: Option<&v1::WalArchiveRef>) -> R
     })
 }
 
-/// Reads a primary's report. It may contain an archive's status, news about base backups, and a deletion.
+/// Reads a primary's report. The report has three optional parts: an archive's status, the status of base backups, and
+/// a notice that an archive was deleted.
 pub fn news_from_wire(wire: &v1::SyncWalArchiveRequest) -> Result<Vec<(ArchiveRef, News)>, BadField> {
     let mut all = Vec::new();
     if let Some(report) = &wire.report {

@@ -15,8 +15,7 @@ use crate::wal_archive::{archive_ref, range, range_from_wire};
 /// The most later archives that the registry reads from one report.
 const LATER_ARCHIVES_MAX: usize = 64;
 
-/// Converts a report. If the report has a finding, the request contains the finding's position instead of the report's
-/// position.
+/// Converts a report to a request. If the report has a finding, the request's `position` comes from that finding.
 pub fn request(report: &Report) -> v1::SyncWalPositionRequest {
     let finding = report.finding.as_ref();
     let later = finding.into_iter().flat_map(|finding| &finding.later_archives);
@@ -37,7 +36,8 @@ fn later_archive(from: &LaterArchive) -> v1::LaterWalArchive {
     }
 }
 
-/// Reads a report. Keeps its finding only if `behind` is a later position of the same server than `position`.
+/// Reads a report. The result has a finding only if `wire.position` is earlier than `wire.behind`, and both positions
+/// belong to the same server.
 pub fn report_from_wire(wire: &v1::SyncWalPositionRequest) -> Report {
     let position = wire.position.map(position_from_wire).unwrap_or_default();
     let source = if wire.behind_archive { Source::Archive } else { Source::Registry };
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_survives_the_wire_only_if_it_shows_a_step_back() {
+    fn a_finding_round_trips_only_if_the_primary_went_back_in_time() {
         let at = |lsn| WalPosition { system_identifier: 7, timeline: 2, lsn: Lsn(lsn) };
         for (seen, source, is_kept) in
             [(9, Source::Archive, true), (9, Source::Registry, true), (5, Source::Registry, false)]

@@ -47,8 +47,8 @@ pub struct Lock {
 impl Lock {
     /// Takes the lock, and ends the sessions of the agents that held it before.
     ///
-    /// If another session holds the lock with an epoch higher than `epoch`, this call fails. Any other holder is
-    /// terminated.
+    /// Fails if a session with a higher epoch than `epoch` holds the lock. If any other session holds the lock, that
+    /// session is terminated.
     pub async fn take(server: &Server, epoch: u64) -> Result<Lock, Error> {
         let sharing = server.require_sharing()?;
         let name = format!("{} {epoch}", sharing.session_name("lock"));

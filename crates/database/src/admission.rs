@@ -49,7 +49,7 @@ pub async fn set(server: &Server, tenant: &TenantId, is_open: bool) -> Result<bo
 }
 
 /// For each tenant that has a database, whether the tenant is admitted.
-/// Leaves out the shadow database, which is a scratch database built from a channel's migration files.
+/// The result omits the shadow database, which is a scratch database built from a channel's migration files.
 pub async fn all(server: &Server) -> Result<BTreeMap<TenantId, bool>, Error> {
     let rows: Vec<(String, bool)> = sqlx::query_as(server.fill(ALL)).fetch_all(server).await?;
     let shadow = server.shadow_id();

@@ -4,8 +4,8 @@
 //! `plpgsql`, so that `pg_dump` leaves them out. Each feature, such as freezes or quotas, has its own name prefix.
 //!
 //! The agent also adds triggers to the tenant's tables. These triggers cannot be extension members, so `pg_dump`
-//! includes them. Reeve therefore removes them from its dumps. The queries that list the objects in a tenant's
-//! database also skip these triggers, by ignoring every trigger whose function is an extension member.
+//! includes them, and Reeve removes them from the dump afterwards. Reeve's catalog queries skip these triggers too:
+//! the queries ignore every trigger whose function is an extension member.
 
 /// The schema's name.
 pub(crate) const NAME: &str = "_reeve_agent";

@@ -26,16 +26,16 @@ use reeve_proto::v1;
 use reeve_proto::v1::manage_replication_request::Action as WireAction;
 use reeve_proto::v1::manage_replication_request::resume_reverted::Choice as WireChoice;
 
-/// The most standbys or peers in one report. This exceeds the number of members that a group can have, because a
+/// The maximum number of standbys or peers in one report. The limit is higher than a group's maximum size, because a
 /// primary may still list standbys that were just removed.
 const STANDBYS_MAX: usize = 16;
-/// The most replication slots that are read from one report. This exceeds the number of change streams that a group
-/// can have, because a standby may still have old slots.
+/// The maximum number of replication slots that are read from one report. The limit is higher than a group's maximum
+/// number of change streams, because a standby may still have old slots.
 const SLOTS_MAX: usize = 2 * reeve_domain::stream::cdc::PER_GROUP_MAX;
 const TEXT_CHARS_MAX: usize = 500;
 const PAUSE_MS_MAX: u128 = 7 * 24 * 3_600_000;
 
-/// The parts of a report that the planner does not need.
+/// The parts of a member's report that the failover planner does not need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReportDetails {
     /// The last LSN that a primary has flushed, or that a standby has received.
@@ -53,8 +53,7 @@ pub struct ReportDetails {
     /// The revision of the admission list that PostgreSQL is enforcing. That list names the tenants that may connect.
     /// Only a primary reports this.
     pub admitted_revision: Revision,
-    /// The change streams' replication slots that would be usable if this member were promoted. Only a standby reports
-    /// this.
+    /// The replication slots that change streams could use if this member were promoted. Only a standby reports this.
     pub synced_slots: BTreeSet<String>,
     /// How many megabytes of WAL a member must keep, so that no WAL is removed before it is archived.
     pub needed_wal_mb: u64,
@@ -101,8 +100,8 @@ pub fn report(from: &Report) -> v1::ReplicationReport {
     }
 }
 
-/// Reads a report. If a text is too long, it is truncated. Refusing the report instead would keep the primary from
-/// renewing its lease.
+/// Reads a report. A text that is too long is truncated instead of refused, because a primary renews its lease by
+/// sending reports.
 pub fn report_from_wire(wire: Option<&v1::ReplicationReport>) -> Result<(Report, ReportDetails), BadField> {
     let wire = wire.ok_or_else(|| BadField::new("report", "is required"))?;
     let role = match wire.role() {
@@ -181,9 +180,9 @@ pub fn topology(group: &Group, replication: &Replication, caller: &Name) -> v1::
         name: member.name.to_string(),
         endpoints: member.facts.endpoints.iter().map(endpoint).collect(),
     });
-    // A restored registry does not know the members that joined after its backup, and waits for them to join again.
-    // List those members too. Otherwise the caller might conclude that it has no peers, and start as a primary by
-    // itself.
+    // After the registry is restored from a backup, `group.members` lacks the members that joined after that backup,
+    // until they join again. List those members too. Otherwise the member that receives this topology might conclude
+    // that it has no peers, and start as a primary by itself.
     let forgotten = replication
         .forgotten_members()
         .map(|name| v1::topology::Peer { name: name.to_string(), endpoints: Vec::new() });

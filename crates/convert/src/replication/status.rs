@@ -21,8 +21,8 @@ pub struct LeaderView {
     pub seen: Observation,
     /// The details of each report in `seen`.
     pub details: BTreeMap<Name, ReportDetails>,
-    /// The end of the primary's WAL. It comes from the last report in which that member had the role of primary,
-    /// however old that report is.
+    /// The end of the primary's WAL, from the last report that this member sent while running as primary. That report
+    /// may be old.
     pub primary_lsn: Option<u64>,
     /// The role in each report in `seen`.
     pub roles: handover::Roles,
@@ -137,9 +137,9 @@ fn member(group: &Group, replication: &Replication, view: &LeaderView, name: &Na
             both.map(|(end, own)| end.saturating_sub(own))
         }
     };
-    // PostgreSQL's `replay_lag` needs two corrections. It stops growing when the standby stops replying, so report at
-    // least the time since the standby stalled. It also keeps its last value after the standby has caught up, so
-    // report 0 if no bytes are left to replay.
+    // PostgreSQL's `replay_lag` needs two corrections. First, it stops growing when the standby stops responding, so
+    // use the duration of the stall as a lower bound. Second, it keeps its last value after the standby has caught
+    // up, so use 0 if no bytes are left to replay.
     let replay_lag_ms = upstream.zip(replay_lag_bytes).map(|(status, bytes)| {
         let measured = leader.and_then(|leader| view.details.get(leader)?.replay_lags_ms.get(name));
         match bytes {

@@ -30,7 +30,7 @@ pub const STATEMENT_BYTES_MAX: usize = 256 * 1024;
 const CHAIN_MAX: usize = 2;
 const CERTIFICATE_BYTES_MAX: usize = 8 * 1024;
 
-/// A statement with its signature. It is passed on and stored byte for byte.
+/// An encoded statement with its signature. The bytes are forwarded and stored unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SignedRecord {
@@ -114,7 +114,7 @@ pub fn sign(statement: &Statement, node: &Credentials) -> Result<SignedRecord, E
 pub struct RecordVerifier {
     cluster: String,
     roots: Roots,
-    /// Root certificates that were rotated out, and the highest revision that a record signed under them may have.
+    /// The former root certificates, and a revision. The former roots are trusted only for records up to that revision.
     retired: Option<(Arc<dyn ClientCertVerifier>, u64)>,
 }
 

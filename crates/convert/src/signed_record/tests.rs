@@ -1,4 +1,5 @@
-//! Tests that only an unchanged record that a node of this cluster signed passes verification.
+//! Tests the verification of signed records. A record passes only if a node of this cluster signed it, and it has not
+//! been changed since.
 
 use std::time::SystemTime;
 

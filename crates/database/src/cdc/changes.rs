@@ -1,5 +1,8 @@
 //! Turns the messages of `pgoutput` into the events of a change stream. This module decodes only messages that are
 //! already buffered, and never waits for I/O.
+//!
+//! The sink is the destination of the events. A table is outdated if the sink's copy of its rows is no longer correct,
+//! for example after a schema change. A resend then sends that table's rows again (see `outdated`).
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -21,15 +24,16 @@ use crate::agent_schema;
 #[derive(Default)]
 pub struct Catalog {
     pub tables: HashMap<u32, Table>,
-    /// Type names by OID. They are needed to describe a column in an older change, if `tables` no longer has that
-    /// column with the same type.
+    /// Type names by OID. An older change may refer to a column that has since been dropped or given another type. The
+    /// type name of such a column is looked up here.
     pub types: HashMap<u32, String>,
     /// Whether schema changes are detected by polling (see `polling`). If so, each schema change arrives as a marker
     /// in the WAL. Rows that were written with the new schema may arrive before the marker.
     pub is_polled: bool,
 }
 
-/// A message that cannot be decoded without the `polling` journal. Each variant holds the table's OID.
+/// A message that cannot be handled without the journal of schema changes (see `polling`). Each variant holds the
+/// table's OID.
 #[derive(Clone, Copy)]
 enum Question {
     Relation(u32),
@@ -40,8 +44,7 @@ pub struct Changes<'a> {
     origin: &'a Origin,
     selection: &'a Selection,
     pub catalog: Catalog,
-    /// Whether this decoder belongs to a resend, which sends outdated tables to the sink again (see `outdated`). If
-    /// so, it decodes only the rows of the tables in `catalog`.
+    /// Whether this decoder belongs to a resend. If so, it decodes only the rows of the tables in `catalog`.
     is_resend: bool,
     /// The last event that the sink has stored. After an error, a large transaction resumes from here instead of from
     /// its start.
@@ -66,8 +69,8 @@ pub struct Changes<'a> {
     number: u64,
     /// All transactions that committed before this LSN are decoded.
     position: u64,
-    /// Whether the batch's last event belongs to the current transaction. Such an event is not sent until the next
-    /// message shows whether it is the transaction's last event.
+    /// Whether the batch's last event belongs to the current transaction. That event must be flagged if the
+    /// transaction ends with it, so the event is not sent until the next message arrives.
     has_open_event: bool,
     /// The outdated tables that the current transaction has changed. Those changes were not sent.
     held_back: BTreeSet<Arc<str>>,
@@ -215,8 +218,8 @@ impl<'a> Changes<'a> {
         batch
     }
 
-    /// Returns two descriptions: the tables that are not streamed, and the outdated tables. Returns `None` if nothing
-    /// has happened since the last call that could change either list.
+    /// Returns two lists as text: the tables that are not streamed, and the outdated tables. Returns `None` if neither
+    /// list can have changed since the last call.
     pub fn take_table_news(&mut self) -> Option<(Option<String>, String)> {
         if self.transaction.is_some() || !std::mem::take(&mut self.has_table_news) {
             return None;
@@ -357,8 +360,8 @@ impl<'a> Changes<'a> {
         if let Some(table) = discarded.filter(|_| commit.id(self.number) > self.stored) {
             self.batch.discard(commit, self.number, table);
         }
-        // A schema change reserves two event numbers, and normally uses the second number. A change recorded by
-        // release 0.2 uses the first number, because that release may already have sent the change under that number.
+        // A schema change reserves two event numbers, and normally uses the second number. But release 0.2 used the
+        // first number. A change that release 0.2 recorded may already have been sent, so it keeps the first number.
         let number = self.number + u64::from(!is_of_0_2 || discarded.is_some());
         let (old, new) = (before.map(Table::to_json), after.map(Table::to_json));
         self.unannounced.remove(&id);
@@ -457,8 +460,8 @@ impl<'a> Changes<'a> {
         }
         match RowWriter::new(&table, relation.is_full, self.selection) {
             Ok(writer) => Ok(Target::Rows(Arc::new(writer))),
-            // If a partition has been dropped since this change, no masking rule matches it. Skip its rows. The event
-            // for the drop follows later, and reports that rows were left out.
+            // The table may be a partition that was dropped after this change. No masking rule matches such a
+            // partition, so skip its rows. The event for the drop follows later, and reports that rows were left out.
             Err(_) if known.is_none() => Ok(Target::Ignored),
             Err(error) => Err(error.into()),
         }

@@ -1,5 +1,5 @@
-//! A logical replication connection. It either logs in to the agent's own server as the admin account, or connects to
-//! a foreign server. It runs no tenant code.
+//! A logical replication connection, either to the agent's own server (as the admin account) or to another server. The
+//! connection never runs a tenant's code.
 
 use std::io;
 
@@ -42,7 +42,7 @@ pub struct Connection {
     buffer: BytesMut,
     /// How many bytes of an oversized message are still to be skipped.
     to_skip: usize,
-    /// Whether the server can copy slots to its standbys.
+    /// Whether the server supports failover slots, which PostgreSQL copies to the standbys.
     has_failover_slots: bool,
     /// The options for `pgoutput` that follow the protocol version.
     publications: String,

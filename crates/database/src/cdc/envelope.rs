@@ -45,8 +45,8 @@ pub struct Commit {
     pub lsn: u64,
     /// Microseconds since 1970.
     time: i64,
-    /// Prebuilt JSON text. `head` is the event's start, up to the number in its ID. `fields` follows that number, and
-    /// ends before the table's name in `source`.
+    /// Prebuilt JSON text. An event begins with `head`, the number in the event's ID, and `fields`, in that order.
+    /// `fields` ends inside the object `source`, just before the table's name.
     head: String,
     fields: String,
 }
@@ -63,14 +63,14 @@ pub struct Batch {
     pub unfinished: Option<u64>,
     /// The commit time of the batch's first event, in microseconds since 1970.
     pub oldest: Option<i64>,
-    /// Set while an outdated table still has to be resent. The stream must then restart from this LSN instead of from
-    /// `position`.
+    /// Set while a table's rows still have to be sent again because of a schema change (see `outdated`). If the stream
+    /// restarts during that time, it must start from this LSN instead of from `position`.
     pub held_at: Option<u64>,
     pub edit: EditStage,
 }
 
-/// How far the last edit of the stream's tables or masking rules has progressed. A batch carries the stage that is
-/// reached once the sink has stored that batch.
+/// The progress of the last edit of the stream's table list or masking rules. Each batch carries a stage. The edit
+/// reaches that stage when the sink has stored the batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EditStage {
     #[default]

@@ -30,7 +30,7 @@ pub const RESEND_SUFFIX: &str = "_resend";
 pub enum Stop {
     /// The stream cannot continue from its position. The registry then starts a new generation, with a new snapshot.
     Gap(String),
-    /// A new stream was refused, because its selected tables cannot be sent with its masking rules.
+    /// A new stream was refused, for example because its masking rules do not match the selected tables.
     Refused(Error),
     /// `wal_level` is too low, and PostgreSQL must restart to raise it.
     AwaitingRestart,

@@ -34,9 +34,11 @@ const CREATE_PUBLICATIONS: &str = "\
     CREATE PUBLICATION reeve_cdc_inserts FOR ALL TABLES WITH (publish = 'insert, truncate'); \
     CREATE PUBLICATION reeve_cdc_updates WITH (publish = 'update, delete'); \
     ALTER PUBLICATION reeve_cdc_updates OWNER TO ctl_owner";
-/// Saves the table keys that release 0.2 announced to the sinks. That release wrongly accepted deferrable keys too.
-/// The upgrade writes the saved keys into the recorded table descriptions. If a saved key differs from the table's
-/// correct key, the stream later sends the difference as an ordinary key change.
+/// Saves each table's key as release 0.2 announced it to the sinks. Some of these keys are wrong, because that release
+/// also accepted deferrable keys.
+///
+/// After the upgrade, `KEEP_KEYS_0_2` writes the saved keys into the recorded table descriptions. A wrong key then
+/// differs from the table's correct key, so the stream later announces an ordinary key change.
 const NOTE_KEYS_0_2: &str = "CREATE TEMPORARY TABLE announced ON COMMIT DROP AS \
     SELECT id, description -> 'key' AS key FROM pg_catalog.reeve_cdc_tables()";
 const KEEP_KEYS_0_2: &str = "UPDATE _reeve_agent.cdc_tables t SET description = jsonb_set(description, '{key}', a.key) \
@@ -109,9 +111,10 @@ pub async fn reported(server: &Server, session: &mut PgConnection) -> Result<Vec
     }
 }
 
-/// The selected tables that the event triggers have not published, or whose recorded description is stale. A table is
-/// unpublished until a stream first selects it. A description is stale if the table was changed by a transaction that
-/// began before the triggers existed.
+/// The selected tables that are not published yet, or whose recorded description is stale.
+///
+/// A table is not published until a stream first selects it. A description is stale if the table was changed by a
+/// transaction that began before the event triggers existed.
 pub async fn unfollowed(
     server: &Server,
     session: &mut PgConnection,

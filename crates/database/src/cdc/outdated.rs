@@ -7,9 +7,10 @@
 //! resend        snapshot at S ─► their changes since S, from a temporary slot ──────────┘
 //! ```
 //! A resend never overtakes the stream: a resent event is merged only after the stream has decoded the same
-//! transaction. If the table's schema changes again, the stream therefore sees the change first, and cancels the
-//! resend. The resend ends when it has sent everything that the stream held back. Resent events get IDs just below the
-//! stream's position, so that IDs keep rising.
+//! transaction. So if the table's schema changes again, the stream sees the change first, and cancels the resend.
+//!
+//! The resend ends when it has sent every change that the stream held back. The ID of a resent event uses an LSN just
+//! below the stream's current position, so that IDs keep rising.
 //!
 //! None of this state is stored. Until the resend is complete, the stream's stored position stays before the schema
 //! change, and the registry keeps the rules from before the edit. After a crash, the stream therefore encounters the
@@ -24,13 +25,13 @@ use super::selection::{self, Selection};
 use super::table::Table;
 use crate::error::Error;
 
-/// Once a resend is within this much WAL of the stream, the stream pauses for it. Without the pause, the resend might
-/// never catch up.
+/// When a resend lags the stream by at most this many bytes of WAL, the stream pauses. Without the pause, the resend
+/// might never catch up.
 const CLOSE_BYTES: u64 = 16 << 20;
 
 /// An edit of the tables or the masking rules that has not reached the sink yet.
 pub struct Edit<'a> {
-    /// The earlier selections, which the sink's rows may still reflect.
+    /// The stream's earlier table lists and masking rules. The sink may still hold rows that were sent under them.
     pub earlier: &'a [Selection],
     /// The edit takes effect at this LSN, which is later than everything that earlier sessions have sent.
     pub lsn: u64,

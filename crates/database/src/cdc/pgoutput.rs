@@ -40,8 +40,8 @@ pub(crate) enum Message<'a> {
         old: Tuple<'a>,
     },
     Truncate(Vec<u32>),
-    /// A marker with a table's OID. It claims that the `polling` journal has recorded a schema change of that table.
-    /// The claim may be false, because any login can write a marker.
+    /// A logical decoding message that `polling` writes when it records a schema change. It holds the table's OID. A
+    /// marker may be forged, because any login can write such a message.
     Marker(u32),
     /// An origin, a type's name, or another logical decoding message.
     Other,

@@ -18,7 +18,8 @@ pub(in crate::cdc) struct Journal {
     pub(super) version: u32,
     /// The state of each table at the last poll.
     pub(super) tables: BTreeMap<u32, Record>,
-    /// The schema changes whose markers a slot may still decode, oldest first.
+    /// The recent schema changes, oldest first. Each change has a marker, which is a message in the WAL. An entry is
+    /// kept as long as a replication slot may still decode its marker.
     pub(super) entries: Vec<Entry>,
     /// For each stream, the PostgreSQL timeline from which it last sent events. The key is the name of the stream's
     /// slot.
@@ -49,8 +50,8 @@ pub(super) struct Entry {
     pub table: u32,
     /// The transaction that wrote this entry and its WAL marker.
     pub xid: u32,
-    /// An LSN after the commit of `xid`. A second transaction sets this field. No snapshot of the table starts while
-    /// the field is `None`.
+    /// An LSN that is later than the commit of `xid`. A second transaction sets this field after that commit. Until
+    /// then, no stream takes a snapshot of the table.
     pub lsn: Option<u64>,
     change: SchemaChange,
 }
@@ -69,8 +70,8 @@ pub(in crate::cdc) enum Verdict<'a> {
     SkipUntil(u64),
     /// Skip the rows. The marker for the table's drop follows.
     Dropped,
-    /// The table was in a state that no poll has seen. The caller must add a journal entry that makes the table
-    /// outdated.
+    /// The rows were written with a table definition that no poll has seen. The caller must add a journal entry that
+    /// causes the table to be resent.
     Unknown,
 }
 
@@ -118,8 +119,8 @@ impl Journal {
         entry.map(|entry| &entry.change)
     }
 
-    /// The verdict for a `Relation` message in the transaction that commits at `lsn`. The last poll must have seen that
-    /// transaction.
+    /// The verdict for a `Relation` message in the transaction that commits at `lsn`. That transaction must have been
+    /// visible to the last poll.
     ///
     /// The message identifies columns only by name, and masking rules match by name. After a rename or a drop, a
     /// column could take over another column's name, and get the wrong rule. A masked row is therefore sent only if no

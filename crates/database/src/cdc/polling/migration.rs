@@ -95,8 +95,8 @@ pub(super) async fn is_running(session: &mut PgConnection) -> Result<bool, Error
     Ok(sqlx::query_scalar(IS_RUNNING).fetch_one(session).await?)
 }
 
-/// Returns the statements that alter or drop something, and the body of each function in `functions` that any
-/// statement mentions.
+/// Returns the statements that alter or drop something. If a statement mentions one of `functions`, the result also
+/// includes that function's body.
 fn relevant<'a>(statements: impl Iterator<Item = &'a str>, functions: &[(String, String)]) -> Vec<Words> {
     let mut found = Vec::new();
     for statement in statements.map(Words::of) {

@@ -1,7 +1,7 @@
 //! Monitors the fleet: alerts, tenants' health and the history of load.
 //!
 //! `alert_rules` decides which alerts should be open, and `alert` keeps them in State. `redact` removes tenants' values
-//! from the statements and messages that operators are shown.
+//! from statements and messages before they are shown to operators.
 //!
 //! This module reads the data of the other modules, but only two modules depend on it. `compliance` reads monitoring
 //! data, and `machine` stores the alerts and applies the alert commands.

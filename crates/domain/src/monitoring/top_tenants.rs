@@ -37,11 +37,11 @@ impl By {
 pub struct Ranking<'a> {
     /// The tenants, with the highest load first. A tenant's load is the sum over all members of its group.
     pub tenants: Vec<(&'a Tenant, Load)>,
-    /// Members without recent figures.
+    /// The group members that have not reported their load recently.
     pub not_checked: Vec<&'a Name>,
 }
 
-/// Ranks the tenants of these groups. A tenant for which no member has figures is left out.
+/// Ranks the tenants of these groups. A tenant is left out if no member has reported its load.
 pub fn rank<'a>(
     state: &'a State,
     groups: impl Iterator<Item = &'a Group>,
@@ -71,8 +71,8 @@ pub fn rank<'a>(
     ranking
 }
 
-/// One tenant's load, summed over the members of its group. The `bool` is true if every member has recent figures.
-/// Returns `None` if the primary has no recent figures for the tenant.
+/// One tenant's load, summed over the members of its group. The `bool` is true if every member has reported recently.
+/// Returns `None` if the primary has not reported the tenant's load recently.
 pub fn of_tenant(state: &State, tenant: &Tenant, reports: &Reports, now: Stamp) -> Option<(Load, bool)> {
     let group = state.groups.get(&tenant.placement.group)?;
     let report = |member: &Name| reports.with_load(member, now).filter(|_| !state.is_silent(member));

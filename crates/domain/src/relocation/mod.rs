@@ -1,4 +1,4 @@
-//! Takes tenants to other groups: moves of one tenant, and drains, upgrades and recoveries of a whole group.
+//! Moves tenants to other groups. This covers moving a single tenant, and draining, upgrading or recovering a group.
 //!
 //! The data travels through a backup store, and the commands are variants of [`crate::backup::Command`].
 //!

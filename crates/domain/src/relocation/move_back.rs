@@ -1,11 +1,11 @@
 //! The operation that returns a moved tenant to its former group, with the data as it was at the time of the move.
 //!
-//! Nothing is copied from the tenant's current group, so the writes made there are lost. For the same reason, a move
-//! back works even if the current group runs a newer PostgreSQL version.
+//! This operation is called a "move back". It copies nothing from the tenant's current group, so the writes made there
+//! are lost. Because nothing is copied, it works even if the current group runs a newer PostgreSQL version.
 //!
 //! The database that the move left behind cannot be reused. The move dropped the tenant's roles there, so the database
 //! has lost its owners, its grants and the policies that name those roles. Instead, this operation loads the backup
-//! that the move took. That backup was taken while writes were refused, so it has the same rows as the database that
+//! taken by the move. That backup was taken while writes were refused, so it has the same rows as the database that
 //! was left behind.
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use crate::machine::state::{Change, State};
 use crate::tenant::Tenant;
 use crate::values::Name;
 
-/// Starts a move back, or only a comparison that lists what a move back would lose.
+/// The command that starts a move back. It can also start a comparison that only lists the data that would be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
@@ -81,8 +81,8 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     };
     differences::check_supported(state, &task.to, task.accept_differences)?;
     let (present, former) = (&task.from, &task.to);
-    // Load the backup before `create_database`, because undoing that step drops the kept database. If the backup is
-    // damaged, the load then fails early, and the kept database survives.
+    // Undoing the `create_database` step drops the database that the move left behind. Load the backup before that
+    // step, so that a damaged backup fails the operation while that database is still safe.
     let steps = [
         (Goal::CreateRoles, former),
         (Goal::LoadDatabase, former),
@@ -119,6 +119,7 @@ pub(crate) fn start(state: &mut State, at: Stamp, actor: &str, order: Start) -> 
     task::start(state, at, actor, new)
 }
 
+/// The refusal when the tenant was never moved, or when the move's old database or backup is gone.
 fn no_source(tenant: &Tenant) -> Refusal {
     tenant.wrong_state(
         "it has no kept source: it was not moved, or what the move left has expired or was removed; \
@@ -171,8 +172,8 @@ impl Workflow for MoveBack {
         window::depart(state, at, tenant, &self.from);
         backup::edit(state, tenant, |catalog| {
             catalog.kept.push(kept);
-            // Setting `replaced` makes a new backup due. The latest backup may contain writes that this operation has
-            // just discarded.
+            // Setting `replaced` schedules a new backup. The latest backup is unsuitable, because it may contain
+            // writes that this operation has just discarded.
             catalog.replaced = Some(at);
         });
         state.set_schema(tenant, at, self.schema_version, &self.schema_checksum)?;

@@ -4,8 +4,8 @@
 //! target: roles, an empty database, HBA rules                load ─► swap ─► checks ─┐
 //! source:                   └─► freeze_writes ─► take_backup ─┘                      │
 //! source:             confirm_freeze ◄───────────────────────────────────────────────┘
-//!                     switch_group: clients follow, and there is no way back
-//! source:                   └─► close, keep the database under another name, drop the roles
+//!                     switch_group: clients go to the target, and the move can no longer be undone
+//! source:                   └─► remove the HBA rules, keep the database under another name, drop the roles
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub struct Start {
     pub turn: SchedulingOptions,
     #[serde(default, skip_serializing_if = "Accept::is_nothing")]
     pub accept_differences: Accept,
-    /// `None`: an offline move, as before cluster version 11.
+    /// `None` means an offline move. Clusters below version 11 support only offline moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Options>,
     /// The database's size, as its agent last reported it. Set only if `options` is set.
@@ -201,8 +201,8 @@ impl Move {
                     }
                     (None, _) => return Err(task::missing_result()),
                     // This is the final backup of the source database. It lacks the writes made on the target since
-                    // the switch. Recording a backup clears `catalog.replaced`, so put that value back. A backup of
-                    // the target is then still due.
+                    // the switch, so the target still needs a backup. `catalog.replaced` schedules that backup, but
+                    // `step_done` clears the field. Put its value back.
                     (Some(closed), _) => {
                         taken.data_time = closed.at;
                         let replaced = state.backups.get(tenant).and_then(|catalog| catalog.replaced);
@@ -389,9 +389,9 @@ impl Workflow for Move {
         }
     }
 
-    /// Skips undoing the load. That undo would run on the target before the source is unfrozen, so a target that is
-    /// down would keep the tenant's writes blocked. The loaded database is still dropped later, together with the
-    /// tenant's database on the target.
+    /// Skips the undo of `load_database`. Steps are undone in reverse order, so that undo would run on the target
+    /// before the source accepts writes again. If the target were down, the tenant's writes would stay blocked. The
+    /// loaded database is still dropped later, together with the tenant's database on the target.
     fn skips_undo(&self, goal: Goal) -> bool {
         goal == Goal::LoadDatabase
     }

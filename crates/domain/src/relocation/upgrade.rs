@@ -1,5 +1,5 @@
-//! Major upgrades. An upgrade is an evacuation that checks its target, test-loads every tenant there, and then moves
-//! the tenants in waves.
+//! Upgrades a group's tenants to a newer major PostgreSQL version, by moving them to another group. An upgrade checks
+//! the target group, runs a "trial load" of a copy of each tenant there, and then moves the tenants in waves.
 
 use serde::{Deserialize, Serialize};
 

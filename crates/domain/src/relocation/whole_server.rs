@@ -1,4 +1,4 @@
-//! Decides whether a lost group is recovered as a whole server, and from which WAL archive.
+//! Decides whether a lost group is recovered by restoring its entire server at once, and from which WAL archive.
 //!
 //! ```text
 //! first tenant:   restore_server ─► replace_server ─► adopt_database ─► HBA rules ─► checks ─► activate
@@ -135,8 +135,8 @@ fn check(
     }
     let (archive, held) =
         found.ok_or_else(|| format!("no WAL archive of group {group} holds its tenants"))?;
-    // Refuse a target that already has an archive of this server. The restored server would write different WAL
-    // segments into that archive, under names that are already in use.
+    // Refuse a target that already has a WAL archive with the same system identifier. The restored server would write
+    // new WAL segments into that archive, under names that are already in use.
     let mut own = wal_archive::of(state, to).iter();
     if own.any(|known| known.at.system_identifier == archive.system_identifier) {
         return Err(format!("group {to} has run this server before"));
@@ -162,7 +162,7 @@ pub(crate) fn is_reserved(state: &State, group: &Name) -> bool {
     all.any(|e| e.ended.is_none() && e.awaits_server() && e.target() == Some(group))
 }
 
-/// The tenants of a lost group that have yet to be recovered and will keep their databases in the restored server.
+/// The lost group's tenants that are still to be recovered by the whole-server restore.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = &'a TenantId> + use<'a> {
     let entries = evacuation::open(state, group).into_iter().flat_map(|e| &e.tenants);
     entries

@@ -9,7 +9,7 @@ use super::{Channel, Migration, Push, check_agent};
 use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
-/// The layout of a channel that began as one dump.
+/// The layout of a channel that was created from a single `pg_dump` file.
 pub(crate) const DUMP_LAYOUT: &str = "pg_dump";
 /// The maximum number of repaired files that are listed in one audit record.
 const NAMED_MAX: usize = 10;
@@ -38,8 +38,8 @@ pub(super) fn amend(state: &State, before: &Channel, order: &Push) -> Result<(Ch
     Ok((channel, order))
 }
 
-/// Runs after the push has been merged into the channel. Validates the baseline, and drops the former checksums of the
-/// versions that the push replaced.
+/// Runs after the push has been merged into the channel. Validates the baseline. If the push replaced a version, also
+/// forgets the checksums that the version had before any repairs.
 pub(super) fn finish(channel: &mut Channel, kept: usize) -> Result<(), Refusal> {
     let versions = &channel.versions;
     let is_kept = |name: &String| versions[..kept].iter().any(|version| version.name == *name);
@@ -103,8 +103,8 @@ fn adopt_dump(channel: &mut Channel, order: &Push) {
 
 fn set_baseline(channel: &mut Channel, order: &mut Push) -> Result<(), Refusal> {
     let Some(mut new) = order.baseline.take().or_else(|| take_stored(channel, order)) else {
-        // The push has no baseline. Keep the stored baseline unless `replace` is set, because the pushed folder may
-        // simply be older than the squash that created the baseline.
+        // The push has no baseline, perhaps only because the pushed folder is older than the squash. Keep the stored
+        // baseline unless `replace` is set.
         if order.replace {
             channel.baseline = None;
         }

@@ -1,4 +1,5 @@
-//! Channels whose migrations are code. Each version's file is a dump of the template database at that version.
+//! Channels whose migrations are application code instead of SQL files. `reeve rollout exec` runs that code, first on
+//! a template database. Reeve stores a dump of the template as the version's file.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -16,8 +16,8 @@ pub(crate) fn delete(state: &mut State, at: Stamp, name: &Name) -> Result<Change
     Ok(Change::of(format!("{RESOURCE_PREFIX}{name}")))
 }
 
-/// Removes a channel and its rollouts. Rollouts refer to their channel by name. If an old rollout were kept, rolling
-/// it back could affect a new channel with the same name.
+/// Removes a channel and its rollouts. The rollouts must go too, because they refer to their channel by name. Rolling
+/// back an old rollout could otherwise affect a new channel with the same name.
 pub(crate) fn remove(state: &mut State, at: Stamp, name: &Name) {
     state.schemas.remove(name);
     let own = rollout::all(state).filter(|rollout| rollout.channel == *name);

@@ -1,8 +1,8 @@
 //! Keeps the repeatable files and seeds of older versions for as long as new tenants may be created at those versions.
 //!
-//! A repeatable file or a seed may depend on the version that it was pushed with. A tenant that is created at an older
-//! version therefore needs the file's earlier text. Without that text, the tenant would lack the views, policies or
-//! rows that the file creates.
+//! A repeatable file or a seed may work only with the schema version that it was pushed with. A tenant that is created
+//! at an older version therefore needs the file's earlier text. Without that text, the tenant would lack the views,
+//! policies or rows that the file creates.
 
 use serde::{Deserialize, Serialize};
 

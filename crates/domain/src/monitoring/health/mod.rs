@@ -88,7 +88,7 @@ pub(crate) const XID_WARNING: u64 = 300_000_000;
 /// The transaction id age at which wraparound is so near that an operator must act.
 pub(crate) const XID_BAD: u64 = 1_500_000_000;
 const TRANSACTION_WARNING_S: u64 = 3_600;
-/// A database gets a warning if it has at least this many dead rows, and more than half as many dead rows as live rows.
+/// The minimum number of dead rows for a warning. The dead rows must also outnumber half of the live rows.
 const DEAD_WARNING: u64 = 100_000;
 
 /// The worst grade among the conditions.

@@ -12,7 +12,7 @@ use crate::monitoring::alert::{self, Alert, Kind};
 use crate::tenant::{Tenant, limits};
 use crate::values::Name;
 
-/// A primary's last report on how much of its quota a tenant uses.
+/// A tenant's use of its storage quota, as last reported by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Growth {

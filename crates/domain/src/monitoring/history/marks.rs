@@ -33,7 +33,8 @@ pub struct Mark {
     pub description: String,
 }
 
-/// A tenant's marks from `since` until now, oldest first, and the groups that it was on during that time.
+/// Returns a tenant's marks from `since` until now, oldest first. Also returns the groups that the tenant was on
+/// during that time.
 pub fn of_tenant<'a>(state: &'a State, tenant: &'a Tenant, since: Stamp) -> (Vec<Mark>, BTreeSet<&'a Name>) {
     let events = operations(state, since).remove(&tenant.id).unwrap_or_default();
     let mut marks = Vec::new();
@@ -189,7 +190,8 @@ fn place<'a>(slug: &str, mut group: &'a Name, mut events: Vec<Event<'a>>) -> Vec
 
 /// The changes of a group's primary between two times.
 fn promotions(state: &State, group: &Name, since: Stamp, until: Stamp) -> Vec<Mark> {
-    // Skip an external group. Its history lists handovers between agents, and a handover does not change the server.
+    // Skip an external group. Its history only records that one agent took over from another, while the PostgreSQL
+    // server stayed the same.
     let replication = state.replication.get(group).filter(|_| !state.is_external(group));
     let history = replication.into_iter().flat_map(|known| known.history.iter());
     let done = history.filter(|one| one.timeline.is_some() && (since..until).contains(&one.ended));

@@ -21,7 +21,7 @@ pub const INTERVALS: u64 = 288;
 /// The length of time that one sample covers.
 const SAMPLE_MS: u64 = 5_000;
 
-/// The number of the interval that holds this time, counted from the Unix epoch.
+/// The index of the interval that contains `at`. Intervals are counted from the Unix epoch.
 pub fn interval_of(at: Stamp) -> u64 {
     at.0 / INTERVAL_MS
 }
@@ -45,8 +45,8 @@ pub struct Figure {
     pub peak: f32,
 }
 
-/// A summary of the samples of one interval. Agents store this struct's fields by position, so any change to the
-/// fields needs a new file format.
+/// A summary of the samples of one interval. Agents write these fields to disk in order and without names, so any
+/// change to the fields needs a new file format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     /// The time of the first sample.

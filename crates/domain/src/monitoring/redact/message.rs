@@ -1,4 +1,4 @@
-//! Keeps the start of a message from PostgreSQL, up to the first text that is not known to be safe.
+//! Redacts PostgreSQL's messages. A message is shown up to the first text that could be a value from a row.
 
 use super::{Allowlist, Place, is_in_word, is_printable};
 
@@ -55,8 +55,8 @@ impl Allowlist {
         shown
     }
 
-    /// Redacts a message that was raised by the SQL code in `source`. Only a prefix of the message is shown: the part
-    /// that also begins a string literal in `source`.
+    /// Redacts a message that was raised by the SQL code in `source`. The start of the message is shown for as long as
+    /// it matches the start of a string literal in `source`. The rest is withheld.
     pub fn raised(text: &str, source: &str) -> String {
         let is_constant = |text: &str| source.contains(&format!("'{}", text.replace('\'', "''")));
         let word_ends = text.match_indices(' ').map(|(at, _)| at + 1).take(64);

@@ -1,4 +1,4 @@
-//! Decides which text of a statement, or of a message from PostgreSQL, may leave the database's host.
+//! Decides which parts of SQL statements and PostgreSQL messages may leave the database host.
 //!
 //! Only text that is known to be safe is allowed. Any other text may be a value from a row, however harmless it looks.
 
@@ -28,7 +28,7 @@ pub struct Allowlist {
 /// The context in which a word was found. Each context allows different words.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// In SQL, without quotes. PostgreSQL folds it to lower case.
+    /// In SQL, without quotes. PostgreSQL folds such a word to lower case.
     Code,
     /// In double quotes.
     Quoted,

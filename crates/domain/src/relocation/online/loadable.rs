@@ -21,8 +21,8 @@ pub struct Limits {
     pub extensions: Vec<String>,
 }
 
-/// The limits for a move, or for the planning of a move. If the move's `accept_differences` covers a kind of object,
-/// no limit is set for that kind, because the move skips those objects when they cannot be loaded.
+/// The limits for a move, or for the planning of a move. `accept_differences` lets a move skip some kinds of object
+/// when they cannot be loaded. No limit is set for those kinds.
 pub fn limits(state: &State, operation: &Operation) -> Limits {
     let (to, accept) = match operation.task.as_deref() {
         Some(Task::Move(task)) => (&task.to, task.accept_differences),
@@ -40,8 +40,8 @@ pub fn limits(state: &State, operation: &Operation) -> Limits {
 }
 
 /// Whether an offline move must begin with `plan_move`, which looks for large objects. This check is needed if the
-/// source may have large objects and the target forbids them. Without the check, the move would block writes for the
-/// whole dump, and only then fail at the load.
+/// target forbids large objects, but the source cannot restrict them and so may have some. Without the check, the move
+/// would block writes for the whole dump, and only then fail at the load.
 pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool {
     let mut members = state.groups.get(&task.from).into_iter().flat_map(|group| &group.members);
     state.cluster.version >= RELEASE_0_3
@@ -52,8 +52,8 @@ pub(crate) fn needs_check(state: &State, tenant: &TenantId, task: &Move) -> bool
         && members.all(|member| supports(member, Goal::PlanMove))
 }
 
-/// Whether the target forbids this tenant to have large objects. A group without `Feature::LargeObjects` cannot
-/// control access to large objects, so it never forbids them.
+/// Whether the target forbids this tenant to have large objects. `Feature::LargeObjects` means that a group can
+/// restrict their use. A group without that feature never forbids them.
 fn refuses_large_objects(state: &State, tenant: &TenantId, to: &Name) -> bool {
     let is_allowed =
         state.tenant(tenant).is_ok_and(|tenant| schema::allows_large_objects(state, &tenant.schema.channel));

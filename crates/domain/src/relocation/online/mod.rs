@@ -1,5 +1,5 @@
-//! The state of an online move, which copies a tenant while writes continue. An online import also keeps applying
-//! changes from its source, and uses the same state.
+//! The state of an online move, which copies a tenant while writes continue. An online import works in a similar way,
+//! and uses the same state.
 //!
 //! ```text
 //! source: plan_move ─(an obstacle)─► the steps of an offline move
@@ -7,10 +7,10 @@
 //! source:         └─► publish_changes ─► take_backup            follow_changes ─┐   the pause begins
 //! target:                                  └─► load ─► admit_changes ─┘         └─► finish_copy
 //!                     switch_group: the pause ends, and there is no way back ◄───────┘
-//! source:               └─► unpublish_changes ─► take_backup ─► as after an offline move
+//! source:               └─► unpublish_changes ─► take_backup ─► the same cleanup as in an offline move
 //! ```
-//! The source is "closed" during the pause: it refuses the tenant's writes. An undo reverses the source's steps before
-//! any step on the target, so a dead target cannot keep the source closed.
+//! During the pause, the source is "closed", which means that it refuses the tenant's writes. If the move is undone,
+//! the steps on the source are reversed first. The source therefore accepts writes again even if the target is down.
 
 pub mod loadable;
 pub(crate) mod other_operations;
@@ -65,10 +65,11 @@ pub struct Online {
     pub plan: Option<Plan>,
     /// The expected pause of an offline move.
     pub offline_pause_ms: Option<u64>,
-    /// The backup that the copy is loaded from. It lacks the later changes, so a move back must not use it.
-    pub first: Option<Take>,
-    /// The SCRAM verifier for the password of the move's temporary login. It is cleared once the target has received
+    /// The backup that the copy is loaded from. It lacks the later changes, so `reeve tenant move-back` must not use
     /// it.
+    pub first: Option<Take>,
+    /// The SCRAM verifier for the password of the move's temporary login. The field is cleared once the target has
+    /// received the verifier.
     pub verifier: String,
     /// The position in the source's WAL at which the backup `first` was taken.
     pub start_lsn: u64,

@@ -7,7 +7,7 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 
 /// Whether a move currently lets the operations in [`runs_beside`] use its tenant's database. The move allows this in
-/// three phases: while it follows changes, after its switch, and after an undo has reversed its steps on the source.
+/// three phases: during `follow_changes`, after the switch to the target, and after the source's steps were undone.
 pub(crate) fn shares_database(operation: &Operation) -> bool {
     let has = |goal, state| operation.step(goal).is_some_and(|step| step.state == state);
     operation.is_online_move()
@@ -30,8 +30,8 @@ pub(crate) fn allows_suspension(state: &State, tenant: &TenantId) -> bool {
     publish.is_some_and(|step| step.state != StepState::Waiting)
 }
 
-/// Refuses an urgent password rotation during an online move that has not switched yet. The rotation would have to wait
-/// for the switch, because until then both groups have the tenant's login roles.
+/// Refuses an urgent password rotation during an online move that has not switched yet. Until the switch, the tenant's
+/// login roles exist on both groups, and a rotation has to wait. An urgent rotation cannot wait that long.
 pub(crate) fn check_urgent_rotation(state: &State, tenant: &TenantId) -> Result<(), Refusal> {
     let is_ahead = |o: &&Operation| {
         o.status == Status::Running
@@ -62,8 +62,8 @@ pub(crate) fn keep_on_source(state: &State, operation: &mut Operation) {
     }
 }
 
-/// Describes the other operation that the switch must wait for, if any. The switch waits only for an operation that a
-/// person requested. A scheduled operation is preempted instead.
+/// Describes the other operation that the switch must wait for, if any. The switch waits only for operations requested
+/// by a user. A scheduled operation is preempted instead.
 pub(super) fn delays_switch(state: &State, operation: &Operation) -> Option<String> {
     let other = beside(state, &operation.tenant).find(|other| other.priority != Priority::Background)?;
     Some(format!("operation {}, which is using the tenant's database", other.id))
@@ -76,8 +76,8 @@ pub(crate) fn changed(state: &mut State, at: Stamp, before: &Operation) {
         return;
     };
     if switch::is_holding(before) != switch::is_holding(&after) {
-        // Bump the tenant's revision, so that watches and caches see that the hold has begun or ended. This cannot
-        // fail: the move has locked the tenant, so the tenant exists.
+        // Clients must start or stop delaying new transactions. Bump the tenant's revision, so that watches and
+        // caches see the change. This cannot fail: the move has locked the tenant, so the tenant exists.
         let _ = state.edit_tenant(&before.tenant, at, |_| Ok(()));
     }
     if before.is_running(Goal::FollowChanges) && !after.is_running(Goal::FollowChanges) {

@@ -1,4 +1,4 @@
-//! Decides whether a move can be online, and whether its pause is acceptable.
+//! Decides whether a move can be online, and whether the expected pause in the tenant's writes is acceptable.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ use crate::values::Name;
 pub const PAUSE_TOO_LONG: &str = "PAUSE_TOO_LONG";
 /// The failure code of a move that cannot be online, but was requested as online-only or with a manual switch.
 pub const ONLINE_NOT_POSSIBLE: &str = "ONLINE_NOT_POSSIBLE";
-/// The time taken by the steps of an offline move that do not depend on the database's size.
+/// The part of an offline move's pause that does not depend on the database's size.
 const FIXED_PAUSE_MS: u64 = 5_000;
 /// A conservative estimate of how fast a database is dumped, loaded and compared. It is used if no restore drill has
 /// measured the time.

@@ -1,4 +1,4 @@
-//! Limits the pause of an online move, retries `follow_changes` during outages, and finds moves that are stalled.
+//! Limits how long an online move pauses writes, retries `follow_changes` during outages, and finds stalled moves.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::machine::operation::{Goal, Operation};
 use crate::machine::state::State;
 use crate::values::Name;
 
-/// During a hold, clients delay new transactions. A hold ends when its agent has not renewed it for this long.
+/// During a "hold", clients delay new transactions. The hold expires if the agent does not renew it within this time.
 pub const HOLD_MS: u64 = 10_000;
 /// A move fails when `finish_copy` shows no progress for this long.
 pub const FINISH_MS: u64 = 15_000;
@@ -22,7 +22,7 @@ const SLOWEST_TRIES: u32 = 6;
 
 /// Whether a move's pause must end: its hold was not renewed, or its target makes no progress.
 pub(crate) fn is_overdue(state: &State, operation: &Operation, liveness: &AgentLiveness, now: Stamp) -> bool {
-    // The registry does not time out an attempt that reports progress, because the agent enforces that timeout itself.
+    // While the agent reports progress on `finish_copy`, the registry leaves it to the agent to enforce `FINISH_MS`.
     let is_at_work = || {
         let group = operation.group(state);
         liveness.progress_of(operation).is_some()

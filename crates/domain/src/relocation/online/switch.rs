@@ -1,7 +1,7 @@
-//! Decides when a tenant may switch to its copy, and holds its clients during the pause.
+//! Decides when a tenant may switch to the copy of its database, and manages the "hold" while its writes are paused.
 //!
-//! During a hold, clients delay new transactions. The hold only protects clients from errors, and is not what prevents
-//! writes. The source's agent prevents writes by closing the database.
+//! During a hold, clients delay new transactions. The hold only spares clients from errors. Writes are prevented by
+//! the source's agent, which "closes" the source database so that it refuses them.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,8 +34,7 @@ pub struct Hold {
     /// transactions.
     pub renewed: Option<Stamp>,
     /// The target's epoch at `since`. The switch fails if that epoch changes, because a newly promoted standby may
-    /// have a stale copy. The copy's completion mark would not reveal this, because an earlier attempt may have set
-    /// that mark.
+    /// have a stale copy. Even a stale copy may be marked as complete, by an earlier attempt at the switch.
     pub target_epoch: Epoch,
 }
 
@@ -54,7 +53,7 @@ pub struct Closed {
 #[serde(deny_unknown_fields)]
 pub struct Request {
     pub tenant: TenantId,
-    /// Terminate the open transactions that would otherwise make the switch give up.
+    /// Terminate any open transactions that block the switch. Otherwise, they make the attempt to switch fail.
     pub force: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Decides to which groups a rebalance may move a tenant. The move must be allowed, and must not cost the tenant
-//! anything that it has now, such as a standby.
+//! Decides to which groups a rebalance may move a tenant. The move must be allowed, and must not leave the tenant
+//! worse off, for example without a standby.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::relocation::online::plan;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// How long a failed move keeps its tenant out of plans.
+/// After a tenant's move has failed, rebalances skip that tenant for this long.
 const FAILURE_HOURS: u64 = 24;
 const STAYING_MAX: usize = 100;
 
@@ -107,8 +107,8 @@ fn failed_moves(state: &State, now: Stamp) -> BTreeMap<&TenantId, &Operation> {
 fn route_obstacle(state: &State, from: &Group, to: &Group) -> Option<String> {
     let (source, target) = (&from.name, &to.name);
     let has_standby = |group: &Group| group.servers(state).count() > 1;
-    // A rebalance never changes a tenant's major version, because a move to a newer version cannot be reversed.
-    // Operators use an upgrade for that.
+    // A rebalance never changes a tenant's major PostgreSQL version, because a move to a newer version cannot be
+    // reversed. Operators change the version with a group upgrade.
     if from.major_version() != to.major_version() {
         return Some(format!("groups {source} and {target} run different major versions of PostgreSQL"));
     }

@@ -1,5 +1,5 @@
-//! Searches for a small set of moves that evens out groups. The search works only with figures. The caller decides
-//! where a tenant may go.
+//! Searches for a small set of moves that evens out the groups' size and load. The search sees only numbers. The
+//! caller decides where a tenant may go.
 //!
 //! The search reduces a cost, which is the sum of the squares of every group's size and load. Each step takes the
 //! two groups that differ most, and moves the tenant that lowers the cost most. The cost falls with every step, so the
@@ -15,8 +15,8 @@ use crate::values::Name;
 pub const MIN_LOAD_GAP_MS: u64 = 250;
 /// A gain below this is a rounding error.
 const MIN_GAIN: f64 = 1e-12;
-/// The search takes at most `max_moves` times this many steps. `max_moves` alone does not limit the steps, because
-/// some steps add no move. They just change the target of a move that is already planned.
+/// The search stops after `max_moves * STEPS_PER_MOVE` steps. It needs this separate limit because some steps add no
+/// move. They only change the target of a move that is already planned.
 const STEPS_PER_MOVE: usize = 10;
 
 /// What is evened out.
@@ -67,7 +67,8 @@ pub struct Tenant<'a> {
     pub group: usize,
     pub regions: &'a [Name],
     pub usage: Usage,
-    /// If moving this tenant helps at all, it is chosen even before tenants whose move would help more.
+    /// The search chooses a preferred tenant first, provided that its move helps. This applies even if moving another
+    /// tenant would help more.
     pub is_preferred: bool,
 }
 
@@ -257,8 +258,8 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// The best move between two groups. Returns a move only if moving all the movable tenants could narrow the gap by
-    /// at least the tolerance. Without this rule, a group with one huge tenant would lose all its small tenants, for
+    /// The best move between two groups. Returns `None` if all the allowed moves together would narrow the gap by less
+    /// than the tolerance. Without this rule, a group with one huge tenant would lose all its small tenants, for
     /// almost no gain.
     fn best_move(&mut self, from: usize, to: usize, evens: Measure) -> Option<(f64, Move)> {
         let mut missing = self.tolerated(from, evens);
@@ -341,8 +342,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Removes a move from the plan if the move is unnecessary. To find out, this undoes the move. The move is
-    /// unnecessary if its two groups are still even and the search finds no other move to make.
+    /// Undoes a move to test whether it is needed. If its two groups are still even and the search finds no other move
+    /// to make, the move stays undone and the result is true. Otherwise the move is made again.
     fn undo_if_needless(&mut self, step: Move) -> bool {
         let home = self.tenants[step.tenant].group;
         self.place(step.tenant, home);

@@ -1,8 +1,9 @@
 //! The operation that builds a channel's template database for a new version.
 //!
 //! The template is a tenant that never becomes active, so it holds no customer data. It is onboarded like any new
-//! tenant. The caller's command then migrates the template, and the caller receives a dump of it. Finally, the
-//! template is removed. New tenants on any group are loaded from that dump.
+//! tenant. The user's migration command, given to `reeve rollout exec`, then runs on the template, and the CLI
+//! receives a dump of the result. Finally, the template is removed. New tenants on any group are loaded from that
+//! dump.
 
 use serde::{Deserialize, Serialize};
 

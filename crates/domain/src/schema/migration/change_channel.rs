@@ -135,8 +135,8 @@ fn check_settings(old: &Channel, new: &Channel) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the number that an applied version has in the `new` channel. Also makes `new` accept every checksum that
-/// `old` accepts for this version.
+/// Finds an applied version in the `new` channel, and returns its number there. Also makes `new` accept every checksum
+/// that `old` accepts for this version.
 fn carry_over(old: &Channel, number: u32, version: &Migration, new: &mut Channel) -> Result<u32, String> {
     let name = &version.name;
     let by_name = new.versions.iter().position(|other| other.name == *name);

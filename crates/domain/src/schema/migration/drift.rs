@@ -75,7 +75,7 @@ pub(super) fn request(state: &mut State, order: &Request) -> Result<Change, Refu
     Ok(change)
 }
 
-/// The command with which the controller starts a queued check.
+/// The controller's command to start a queued check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {

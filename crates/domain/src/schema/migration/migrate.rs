@@ -34,8 +34,8 @@ pub struct LockLimits {
 }
 
 impl Default for LockLimits {
-    /// The timeout is below PostgreSQL's `deadlock_timeout`, so that a deadlock fails the migration's attempt and not
-    /// the application's transaction.
+    /// The lock timeout is below PostgreSQL's `deadlock_timeout`. In a deadlock, the migration therefore times out
+    /// first, and the application's transaction survives.
     fn default() -> LockLimits {
         LockLimits { timeout_ms: 500, retry_for_ms: 600_000 }
     }
@@ -55,9 +55,8 @@ pub enum Repair {
 pub struct Request {
     pub tenant: TenantId,
     pub operation: OperationId,
-    /// The target version's number or name. If this is empty, the target is the version that the tenant should have
-    /// (see `versions::wanted`). If this is empty and `repair` is set, the target is instead the version that results
-    /// from the repair.
+    /// The target version's number or name. If empty, it defaults to the version that the tenant should have (see
+    /// `versions::wanted`). With `repair`, it defaults to the version that results from the repair.
     pub version: String,
     pub locks: LockLimits,
     pub repair: Option<Repair>,
@@ -268,7 +267,8 @@ impl Workflow for Migrate {
     }
 }
 
-/// Returns advice for the operator on how to handle a half-applied file.
+/// Returns advice for the operator on how to handle a half-applied file. Such a file ran without a transaction and did
+/// not finish, so some of its statements may have been committed.
 pub fn half_applied_advice(tenant: &Tenant, half: &HalfApplied) -> String {
     format!(
         "{} stopped half-way outside a transaction. Run `reeve tenant migrate {} --retry` to go on where it stopped, \

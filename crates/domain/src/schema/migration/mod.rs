@@ -42,7 +42,7 @@ pub struct Migrations {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantSchema {
-    /// For each of the tenant's latest versions, the time just before it was applied.
+    /// Maps each recently applied version to the time just before its migration began.
     pub restore_points: BTreeMap<u32, Stamp>,
     pub half_applied: Option<HalfApplied>,
     /// The value that the channel's `repeatables_changed` had when the repeatable files last ran in this tenant.
@@ -221,7 +221,7 @@ impl Migrations {
         self.tenants.get(tenant)?.drift.as_ref()
     }
 
-    /// The versions that the tenant has applied after a gap, in ascending order.
+    /// The versions that the tenant has applied although it lacks an earlier version, in ascending order.
     pub fn later(&self, tenant: &TenantId) -> Vec<u32> {
         let known = self.tenants.get(tenant);
         known.map_or_else(Vec::new, |known| known.later.iter().copied().collect())

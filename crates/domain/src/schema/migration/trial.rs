@@ -30,7 +30,7 @@ const AFTER: [Goal; 5] =
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TryPush {
-    /// The scratch tenant. Its `channel` is the name to give to the copy of the pushed channel.
+    /// The scratch tenant. The copy of the pushed channel gets its name from `create.channel`.
     pub create: Create,
     pub push: Push,
     /// Run the squashed versions instead of the baseline.

@@ -1,6 +1,6 @@
 //! Finds a version by the name that developers use for it: `V3`, `20240611120000`, `0003_orders` or the file's name.
 //!
-//! A bare number is a position in the channel's list, as it has been since release 0.1.
+//! A bare number is a position in the channel's list of versions.
 
 use crate::cluster::version::RELEASE_0_2;
 use crate::machine::refusal::Refusal;
@@ -18,8 +18,8 @@ pub struct Found {
     pub number: u32,
     /// Whether the text was read as a position in the list.
     pub is_by_place: bool,
-    /// The position of a second version that the text could mean. Set if the text was read as a position, but another
-    /// version's name also starts with that number.
+    /// Set if the text is ambiguous: it was read as a position, but another version's name starts with the same
+    /// number. The value is the position of that other version.
     pub other: Option<u32>,
 }
 
@@ -34,7 +34,7 @@ pub fn find(channel: &str, versions: &[Version<'_>], text: &str) -> Result<Found
     let wanted = wanted.map(|(parts, _)| parts);
     let by_number =
         matching(&|name| wanted.is_some() && leading_number(name).map(|(parts, _)| parts) == wanted);
-    // If no file has Flyway's `V` prefix, `v3` means position 3, as it did in earlier releases.
+    // If no file has Flyway's `V` prefix, `v3` means position 3. This keeps compatibility with earlier releases.
     let has_prefix = |name: &str| name.starts_with(['V', 'B']) && leading_number(name).is_some();
     let digits = match matching(&has_prefix).is_empty() {
         true => text.trim_start_matches(['v', 'V']),

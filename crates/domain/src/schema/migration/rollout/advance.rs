@@ -86,7 +86,7 @@ fn start_migration(
     let from = if rollout.is_rolling_back { rollout.from } else { versions::highest(state, tenant) };
     rollout.members.entry(id.clone()).or_insert(Member { wave, from });
     rollout.progressed = at;
-    // The migration has background priority, so it waits for a running backup and for operations that users requested.
+    // With background priority, the migration waits for a running backup and for operations requested by users.
     let scheduling = SchedulingOptions { queue: false, priority: Priority::Background };
     let mut started = state.clone();
     match migrate::start(&mut started, at, &rollout.actor, operation, id.clone(), migrate, scheduling) {

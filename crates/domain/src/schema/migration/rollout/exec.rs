@@ -1,4 +1,5 @@
-//! Starts or resumes a rollout in which the caller's own command migrates each tenant.
+//! Starts or resumes a rollout for `reeve rollout exec`. That CLI command is the "caller" here. It migrates each
+//! tenant by running a command that the user supplies.
 
 use std::ops::RangeInclusive;
 

@@ -81,7 +81,7 @@ pub struct Rollout {
     pub ended: Option<Stamp>,
     /// The revision at which the rollout started. Rollouts are ordered by this field.
     pub started: Revision,
-    /// How many commands run at once, across all instances. Set only if the actor's own command migrates the tenants.
+    /// How many migration commands run at once, across all instances. Set only for rollouts of `reeve rollout exec`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<u32>,
 }
@@ -173,8 +173,8 @@ impl Rollout {
         change
     }
 
-    /// Sets the channel's current version to the rollout's target. The current version is the version that the
-    /// channel's tenants should have.
+    /// Makes the rollout's target the channel's current version, which all of the channel's tenants should have. Does
+    /// nothing if a SQL rollout selected only some tenants, or if an `exec` rollout had only failures.
     fn set_current(&self, state: &mut State) {
         let is_decisive = match crate::schema::code_migrations::is_exec(state, &self.channel) {
             true => !self.has_only_failures(),

@@ -47,8 +47,8 @@ pub(super) fn follow(state: &mut State, rollout: &Rollout) {
     state.schemas.insert(rollout.channel.clone(), channel);
 }
 
-/// The most common version among the channel's unpinned tenants. In a tie, the later version wins if the rollout is
-/// done and had selected all tenants. Otherwise the earlier version wins.
+/// The most common version among the channel's unpinned tenants. A tie normally goes to the earlier version. It goes
+/// to the later version if the rollout covered all tenants and is done.
 fn most_common(state: &State, rollout: &Rollout, version: impl Fn(&Tenant) -> u32) -> Option<u32> {
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {

@@ -145,8 +145,8 @@ pub(in crate::schema::migration) fn start(
 
 /// The most common version among the selected tenants. After a rollback, new tenants get this version.
 ///
-/// The count includes the tenants that are already up to date. Otherwise, if a rollout migrated only a few tenants
-/// that were far behind, its rollback would set the whole channel to their old version.
+/// The count must include the tenants that are already up to date. A rollout may migrate only a few tenants that are
+/// far behind, and its rollback must not set the whole channel to their old version.
 fn most_common_version(state: &State, rollout: &Rollout) -> u32 {
     let mut by_version: BTreeMap<u32, usize> = BTreeMap::new();
     for tenant in state.tenants.values() {
@@ -179,8 +179,8 @@ fn check(state: &State, order: &Start) -> Result<u32, Refusal> {
     }
 }
 
-/// Trims earlier rollouts to keep the state small. Only a rollback needs a rollout's list of members. A rollout cannot
-/// be rolled back once a later rollout of its channel has tenants to migrate, so its list can then be dropped.
+/// Trims earlier rollouts to keep the state small. If the `new` rollout has tenants to migrate, the channel's earlier
+/// rollouts can no longer be rolled back. Their lists of members are then dropped, because only a rollback needs them.
 fn retire_earlier(state: &mut State, new: &Rollout) {
     let earlier = super::all(state).filter(|old| old.channel == new.channel && !old.members.is_empty());
     for mut old in earlier.filter(|_| new.is_open()).cloned().collect::<Vec<_>>() {

@@ -26,8 +26,8 @@ pub enum Canary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum WaveRule {
-    /// A cumulative percentage. The wave takes enough tenants that it and the earlier waves together cover this
-    /// percentage of the rollout's tenants.
+    /// A cumulative percentage. Together with the earlier waves, this wave covers the given percentage of the
+    /// rollout's tenants.
     Percent(u32),
     Region(Name),
     Label(String, String),

@@ -31,8 +31,8 @@ pub fn quick_verifier(password: &str) -> String {
     )
 }
 
-/// Whether PostgreSQL treats this text as a verifier rather than a password. A verifier with too many iterations is
-/// rejected too, because `ALTER ROLE` would have to compute them all.
+/// Whether PostgreSQL treats this text as a verifier rather than a password. Returns false for a verifier with too
+/// many iterations, because `ALTER ROLE` would have to compute them all.
 pub fn is_verifier(text: &str) -> bool {
     let bytes = |part: &str| STANDARD.decode(part).map_or(0, |decoded| decoded.len());
     let parts: Vec<&str> = text.split('$').collect();

@@ -75,8 +75,8 @@ fn permille(hit: i64, read: i64) -> Option<u32> {
 /// The load of all tenants' databases, in one query.
 pub async fn load_of_all(server: &Server) -> Result<Vec<(TenantId, Load)>, Error> {
     // If the admin account cannot read `pg_authid`, the query uses `pg_roles`, which does not show password changes.
-    // To detect such changes, use the server's total count of role updates. That count does not show which role
-    // changed.
+    // The query then uses the server's total count of role updates instead. A change to any role therefore changes
+    // every database's fingerprint.
     let role_version = match server.capabilities().has(Capability::ReadVerifiers) {
         true => "xmin",
         false => "oid, rolcanlogin, rolconnlimit, (SELECT pg_stat_get_tuples_updated('pg_authid'::regclass))",

@@ -25,7 +25,7 @@ pub struct TenantSpec {
     pub large_objects: bool,
 }
 
-/// Which of the two logins is in use.
+/// One of a tenant's two logins. The application switches between them at each password rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     A,

@@ -1,5 +1,5 @@
 //! Works out which of the channel's migrations are already applied in an imported database, and records them in the
-//! database's ledger.
+//! ledger, which is the table `_reeve.schema_migrations`.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +22,11 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Determines which migrations are already applied in the dump. A version given in `order` takes precedence. Otherwise
-/// this function reads two tables of the dump: Reeve's ledger and the migration tool's history table. The function
-/// changes nothing, and does not need the rows of any other table.
+/// Determines which migrations are already applied in the dump.
+///
+/// If `order` states a schema version, this function trusts that version. Otherwise it reads two tables of the dump:
+/// Reeve's ledger and the migration tool's history table. It changes nothing, and does not need the rows of any other
+/// table.
 pub(crate) async fn read<'a>(
     session: &mut PgConnection,
     channel: &'a Channel,

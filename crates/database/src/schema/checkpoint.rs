@@ -100,12 +100,13 @@ impl Checkpoint {
         })
     }
 
-    /// Whether a version's file may have been partly applied, which leaves the database between two versions.
+    /// Whether a versioned migration may have been partly applied, which leaves the database between two versions.
     pub fn is_half_applied(&self) -> bool {
         self.version > 0 && (self.has_effects || self.running == Running::Unknown)
     }
 
-    /// Whether the file still begins with the units that were committed.
+    /// Whether the file's current `units` still begin with the units that were committed. The file may have been
+    /// corrected since then.
     pub fn fits(&self, units: &[Unit<'_>]) -> bool {
         let done = units.get(..self.done);
         done.is_some_and(|done| {

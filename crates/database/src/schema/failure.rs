@@ -80,9 +80,9 @@ fn copy_row(context: &str) -> Option<usize> {
 
 /// The error's message, with unknown names redacted.
 ///
-/// At first, only the words in the file count as known. If anything is redacted as a result, the message is built
-/// again, and the names in the catalog count as known too. The transaction is rolled back before the catalog is read,
-/// because the file may have created objects whose names contain row data.
+/// The first pass keeps only the words that appear in the migration file. If that pass redacts anything, a second pass
+/// also keeps the names in the catalog. The transaction is rolled back before the catalog is read, because the file
+/// may have created objects whose names contain row data.
 async fn safe_message(session: &mut PgConnection, refusal: &PgDatabaseError, file: &File) -> String {
     let source = String::from_utf8_lossy(&file.bytes);
     let mut known = redact::names_of(refusal, &source);

@@ -1,8 +1,8 @@
 //! The table `_reeve.schema_migrations`, in which a tenant's database records the files applied to it.
 //!
-//! A version's row has the version's name and its number in the channel. Rows are matched to the channel's versions by
-//! name, because the tenant may have come from another channel that numbers them differently. The numbers may have
-//! gaps, because an imported tenant can have a version and lack an earlier one.
+//! Each applied version has a row with the version's name and its number in the channel. Rows are matched to the
+//! channel's versions by name, because the tenant may have come from another channel that numbers the versions
+//! differently. The numbers may have gaps, because an imported database may have skipped a version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,7 +152,7 @@ impl Ledger {
         Ok(sql)
     }
 
-    /// Each version's row, by the version's number in the channel.
+    /// The rows of the applied versions, keyed by version number in the channel.
     fn places(&self, versions: &[Migration]) -> Result<BTreeMap<u32, &Entry>, Error> {
         let mut places = BTreeMap::new();
         for entry in self.of(kind_name(Kind::Version)) {
@@ -183,7 +183,8 @@ impl Ledger {
 }
 
 impl Entry {
-    /// The row's version number in the channel. A row beyond the channel's newest version keeps its number.
+    /// Finds the channel's number for the version that this row records. If the row is newer than all of the channel's
+    /// versions, returns the row's own number.
     fn place(&self, versions: &[Migration]) -> Result<u32, Error> {
         let has_text = |version: &Migration| {
             version.file.matches(&self.checksum) || version.former_checksums.contains(&self.checksum)

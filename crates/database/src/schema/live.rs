@@ -115,13 +115,13 @@ impl LiveRunner<'_> {
         }
     }
 
-    /// Whether [`LiveRunner::resume`] can go on without repeating anything.
+    /// Whether [`LiveRunner::resume`] can continue the file without repeating a statement that may have taken effect.
     pub fn can_resume(change: &Change<'_>, checkpoint: &Checkpoint) -> bool {
         checkpoint.running != Running::Unknown && checkpoint.fits(&change.script().units())
     }
 
-    /// Resumes at the unit that did not finish. If the file no longer begins with the committed units, starts again
-    /// from the first unit.
+    /// Resumes at the unit that did not finish. If the committed units have since been edited in the file, starts
+    /// again from the first unit.
     pub async fn resume(&mut self, change: &Change<'_>, checkpoint: Checkpoint) -> Result<(), Error> {
         let units = change.script().units();
         self.reset().await?;
@@ -235,9 +235,9 @@ impl LiveRunner<'_> {
         let was_dropping = checkpoint.running == Running::DropIndex;
         let interruption = statement.interruption();
         self.execute(&checkpoint.start(unit, &interruption)).await?;
-        // Use the long lock timeout in two cases. A concurrent index statement can afford to wait, because it blocks
-        // no other session meanwhile. An unknown statement has to wait, because a timeout could leave it
-        // half-applied.
+        // Two kinds of statement get the long lock timeout. An index statement with `CONCURRENTLY` can afford to
+        // wait, because it blocks no other session meanwhile. A statement that Reeve does not recognise has to wait,
+        // because a timeout could leave it half-applied.
         let waits_long = interruption != Interruption::Harmless;
         if waits_long {
             self.wait_long(true).await?;

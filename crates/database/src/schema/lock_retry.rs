@@ -38,7 +38,7 @@ pub struct LockRetry<'a> {
     server: &'a Server,
     tenant: &'a TenantId,
     pub limits: LockLimits,
-    /// Called with a description of what the migration waits for, and with an empty text when the wait ends.
+    /// Receives a status message while the migration waits for a lock, and an empty string when the wait ends.
     report: &'a (dyn Fn(&str) + Sync),
     backoff: Backoff,
     /// When the current transaction first failed, and how many times it has failed.

@@ -36,8 +36,8 @@ pub struct Channel {
     pub baseline: Option<Baseline>,
     pub repeatables: Vec<Migration>,
     pub seeds: Vec<Migration>,
-    /// The repeatable files and the seeds that belong to earlier versions. The key is the highest version to which they
-    /// apply.
+    /// Older sets of repeatable files and seeds, for databases at earlier versions. The key is the highest version
+    /// that uses the set.
     pub earlier: BTreeMap<u32, [Vec<Migration>; 2]>,
     /// Runs in a new database before everything else.
     pub bootstrap: Option<Migration>,
@@ -79,8 +79,8 @@ impl Channel {
             })
     }
 
-    /// Prepares the files to run. Inserts Flyway's callbacks at the points where they must run. Also lets a file's
-    /// `CREATE SCHEMA` fail if the agent creates that schema first.
+    /// Prepares the files to run. Inserts Flyway's callbacks at the points where they must run. Also marks a file's
+    /// `CREATE SCHEMA` as optional if the agent creates that schema in advance.
     pub fn prepared(mut self) -> Channel {
         self.setup.histories = self.versions.iter().filter_map(|version| version.history.clone()).collect();
         // Prepare the baseline like any other version.

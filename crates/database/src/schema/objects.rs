@@ -16,9 +16,9 @@ const NOISE: [&str; 5] = ["::character varying", "::text[]", "::text", "(", ")"]
 #[derive(Debug)]
 pub struct Expected {
     pub objects: Objects,
-    /// The objects that repeatable files make or change.
+    /// The objects that repeatable migration files create or change.
     pub of_repeatables: BTreeSet<String>,
-    /// The objects that seeds make or change. A tenant runs its seeds only once.
+    /// The objects that seed files create or change. A seed file runs only once for each tenant.
     pub of_seeds: BTreeSet<String>,
 }
 

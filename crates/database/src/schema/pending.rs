@@ -1,5 +1,6 @@
-//! Chooses the files that take a new database to a version. The channel's baseline comes first if it can be used, and
-//! the remaining versions follow.
+//! Chooses the migration files that bring a new database to a given version. A channel may have a baseline, which is
+//! one file that replaces several versions. If the baseline can be used, it runs first, and the remaining versions
+//! follow.
 
 use reeve_schema::Migration;
 

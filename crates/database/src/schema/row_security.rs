@@ -1,9 +1,11 @@
 //! Lets a migration's statement see every row of a table on which row-level security is forced.
 //!
-//! Migrations run with `row_security = off`, so a statement fails where a policy would hide rows from it. The statement
-//! is then repeated as the migration role, which has `BYPASSRLS` for as long as the role is enabled. The owner role
-//! never gets `BYPASSRLS`, because its views and `SECURITY DEFINER` functions would then bypass policies for the
-//! application too.
+//! A migration logs in as the migration role, but normally acts as the tenant's owner role. It runs with `row_security
+//! = off`, so a statement fails if a policy would hide rows from it. The statement is then repeated as the migration
+//! role, which has `BYPASSRLS` while migrations run.
+//!
+//! The owner role never gets `BYPASSRLS`, because its views and `SECURITY DEFINER` functions would then bypass
+//! policies for the application too.
 //!
 //! If the admin account cannot grant `BYPASSRLS`, `FORCE ROW LEVEL SECURITY` is turned off for that one statement,
 //! inside the file's transaction. Turning it off locks the tables until the transaction ends.
@@ -22,9 +24,11 @@ const CALLS: [&str; 3] = ["do", "call", "select"];
 const OTHER_READERS: [&str; 10] =
     ["insert", "update", "delete", "merge", "with", "copy", "execute", "create", "alter", "refresh"];
 const NO_TRANSACTION: &str = "25P01";
-/// SQL that raises an error. The runner sends this SQL instead of a procedural block that would force row-level
-/// security on a table and then write to that table. The runner cannot trigger PostgreSQL's own row security error
-/// here, because the table does not force row-level security until the block runs.
+/// SQL that raises an error, in order to refuse a procedural block that would run `FORCE ROW LEVEL SECURITY` on a
+/// table and then write to that table.
+///
+/// The runner usually refuses a statement by selecting from the table, which triggers PostgreSQL's own row security
+/// error. That does not work for such a block, because row security is not forced until the block runs.
 const REFUSE_BLOCK: &str = "DO $$ BEGIN RAISE insufficient_privilege USING COLUMN = 'reeve_rows'; END $$";
 /// SQL that raises an error. If a statement needs `BYPASSRLS` and the migration role lacks that attribute, the runner
 /// sends this SQL instead of the statement.
@@ -38,14 +42,15 @@ const FACTS: &str = include_str!("row_security.sql");
 pub(super) struct RowSecurity {
     /// Whether some table may force row-level security. `None`: not looked up yet.
     is_forced: Option<bool>,
-    /// The file's earlier statements that may have changed a setting. They are tracked only in a database that is in
-    /// use. `None` in a new database, which has no customer rows yet.
+    /// The file's earlier statements that may have changed a setting. `None` in a new database, which has no customer
+    /// rows yet and so needs no such tracking.
     pub(super) earlier: Option<String>,
 }
 
 struct Facts {
-    /// False if the file has switched roles, or has set a value that a policy may read. The file may then rely on the
-    /// policy to select rows, and without the policy the statement would change too many rows.
+    /// Whether the statement may be run with `BYPASSRLS`. False if the file has switched roles, or has set a value
+    /// that a policy may read. Such a file may rely on the policy to filter rows, so bypassing the policy could change
+    /// too many rows.
     may_bypass: bool,
     catches_errors: bool,
     /// A table with forced row security that the statement may reach.
@@ -56,7 +61,7 @@ struct Facts {
     /// A table with forced row security that the statement reaches through a materialized view. The view holds only the
     /// rows that the policies allow.
     table_as_stored: Option<String>,
-    /// Whether the statement itself may force row security on a table, and then use that table.
+    /// Whether the statement itself may run `FORCE ROW LEVEL SECURITY` on a table, and then use that table.
     forces_meanwhile: bool,
     /// `Some` if `forces_meanwhile` is true and the statement also writes rows. The value is true if the statement may
     /// access the table as the table's owner.

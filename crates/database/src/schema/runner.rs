@@ -40,7 +40,8 @@ pub struct Runner<'a> {
     /// If set, a file's commit waits neither for the disk nor for standbys. The caller must then make a later,
     /// synchronous commit in this session, which also makes the earlier commits durable.
     pub defers_flush: bool,
-    /// True while the current file runs in a single transaction, so that none of its statements is committed yet.
+    /// True while the current file runs in a single transaction, which means that none of its statements is committed
+    /// yet.
     in_transaction: bool,
 }
 
@@ -151,7 +152,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Drops whatever a file left in the session: settings, role, temporary tables, prepared statements, locks.
+    /// Discards the session state that a file may have left: settings, role, temporary tables, prepared statements and
+    /// locks.
     pub async fn reset(&mut self) -> Result<(), Error> {
         self.execute("DISCARD ALL".to_owned()).await?;
         Ok(self.execute(self.set_role.clone()).await?)

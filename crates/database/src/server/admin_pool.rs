@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Server;
 use crate::marks;
 
-/// The database that belongs to no tenant.
+/// The only database whose sessions are pooled.
 const SHARED: &str = "postgres";
 const IDLE_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,7 +91,8 @@ impl Server {
             self.admin_pool.close_all();
         }
         match database {
-            // Give the session an empty operation id, because a pooled session outlives the current operation.
+            // Do not put the current operation's id into the session's `application_name`, because a pooled session
+            // outlives the operation.
             SHARED => marks::for_operation("", self.open(database)).await,
             _ => self.open(database).await,
         }

@@ -41,7 +41,7 @@ pub enum Capability {
     Replication,
     /// Set `session_replication_role` for a role, so that triggers and foreign key checks do not fire in its sessions.
     ReplicationRole,
-    /// Lift `temp_file_limit`.
+    /// Turn off `temp_file_limit`.
     TempFileLimit,
     /// Create extensions that are not marked as trusted, and functions in C.
     UntrustedExtensions,
@@ -141,7 +141,7 @@ impl fmt::Display for Capability {
 pub struct Capabilities([bool; Capability::ALL.len()]);
 
 impl Capabilities {
-    /// The capabilities of a superuser on a server of this major version, which need not be running.
+    /// The capabilities of a superuser on a server of this major version. The server need not be running.
     pub fn of_superuser(major: u32) -> Capabilities {
         let has = |one| one != Capability::FailoverSlots || major >= FAILOVER_SLOTS_SINCE;
         Capabilities(Capability::ALL.map(has))

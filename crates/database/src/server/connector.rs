@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn over_tls_only_the_account_gets_the_password() {
+    fn the_admin_password_is_never_used_for_another_role() {
         let connector = Connector {
             transport: Transport::Tls {
                 host: "db.invalid".to_owned(),

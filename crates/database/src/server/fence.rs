@@ -1,5 +1,5 @@
-//! Checks, for each new session on a shared server, that this agent holds the group's advisory lock (see `acting`) and
-//! that the database is Reeve's.
+//! Checks two things for each new session on a shared server: that the database is Reeve's, and that this agent holds
+//! the group's advisory lock. Only the agent that holds this lock may manage the server; see `acting`.
 //!
 //! This check keeps a replaced agent from opening new sessions. The agent that takes over the lock also ends the
 //! replaced agent's open sessions, so the replaced agent cannot change anything.

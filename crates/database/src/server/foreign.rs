@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn special_characters_in_a_password_survive_with_an_unusual_host_and_user() {
+    fn a_password_with_special_characters_is_read_back_unchanged() {
         for text in ["plain", "p%41 @:/?#'\\", "mật khẩu%"] {
             let options = PgConnectOptions::new_without_pgpass().host("::1").username("a@b/c");
             assert_eq!(password(&options.password(text)).unwrap().as_str(), text);

@@ -187,8 +187,9 @@ impl Server {
         &self.names
     }
 
-    /// Storage for one admin session that is kept outside the pool, and that stays usable when new logins fail. The
-    /// session is closed when the server begins to stop, because a smart shutdown would wait for the session to end.
+    /// Holds one admin session outside the pool, so that the agent can still query the server when new logins fail.
+    /// The session is closed when the server begins to stop, because a smart shutdown would wait for the session to
+    /// end.
     pub fn reserved_session(&self) -> &Mutex<Option<PgConnection>> {
         &self.reserved
     }
@@ -273,8 +274,8 @@ impl Server {
         if opened.is_ok() || !self.admin_pool.close_all() {
             return opened;
         }
-        // The login failed, and `close_all` above has closed the pool's idle sessions. Each of them held a connection
-        // slot, and would also have delayed a smart shutdown. Wait for those sessions to exit, and try again.
+        // The pool's idle sessions may have caused the failure: they occupy connection slots, and they delay a smart
+        // shutdown. `close_all` above has closed them. Wait for them to exit, and try again.
         tokio::time::sleep(SLOT_FREE_AFTER).await;
         connect(&options).await
     }
@@ -326,9 +327,8 @@ impl Server {
         Ok(())
     }
 
-    /// Runs a script, and terminates the sessions that block it. Otherwise one tenant could block the script
-    /// indefinitely, because any session can take a lock on another tenant's database or roles just by naming them in a
-    /// statement.
+    /// Runs a script, and terminates the sessions that block it. Otherwise any tenant could block the script
+    /// indefinitely. A session can lock another tenant's database or role just by naming it in a statement.
     async fn run_ending_blockers(&self, database: &str, script: String) -> Result<(), Error> {
         let mut session = self.acquire(database).await?;
         let pid: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&mut session).await?;
@@ -387,9 +387,11 @@ pub async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
 
 /// Runs a login future, but lets it yield to other tasks only every [`POLLS_PER_TURN`] polls.
 ///
-/// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. Without this
-/// function, every login would time out in an agent that is short of CPU time. The future must still yield sometimes,
-/// so that the timeout can end a login whose verifier has a huge number of iterations.
+/// sqlx yields over 800 times while it hashes a password, and waits for all other tasks each time. If the agent is
+/// short of CPU time, these waits would make every login time out.
+///
+/// The future must still yield sometimes. Otherwise the timeout could not interrupt a login for which the server
+/// demands a huge number of hash iterations.
 async fn yielding_rarely<T>(login: impl Future<Output = T>) -> T {
     let mut login = Box::pin(login);
     poll_fn(|context| {

@@ -1,8 +1,8 @@
 //! The settings of every session that the agent or one of its tools opens.
 //!
-//! The settings of a group, a database or a role are meant for applications, so Reeve overrides them in the startup
-//! packet. Settings in that packet take precedence over group, database and role settings. They apply before the first
-//! statement, and survive `RESET ALL`.
+//! Server, database and role settings are tuned for applications, and may not suit Reeve's sessions. Reeve therefore
+//! sends its own values in the startup packet. These values take precedence, apply before the first statement, and
+//! survive `RESET ALL`.
 
 use std::fmt::Write;
 
@@ -11,7 +11,8 @@ use sqlx::postgres::PgConnectOptions;
 use super::capabilities::{Capabilities, Capability};
 use crate::identifiers::literal;
 
-/// The settings that can end or refuse a session's work, or change how its SQL is parsed.
+/// Overrides for every session. With other values, these settings could make a statement fail, end the session, or
+/// change how SQL is parsed.
 const COMMON: [(&str, &str); 18] = [
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
@@ -93,12 +94,13 @@ impl SessionSettings {
         let privileged = privileged
             .into_iter()
             .filter_map(|(needed, setting)| capabilities.has(needed).then_some(setting));
-        // Override any `role` setting of the database, which would take the account's privileges away.
+        // If the database has a `role` setting, the session would switch to that role and lose the account's
+        // privileges.
         let privileged = privileged.chain([("role", "none")]);
         SessionSettings::common(major).with(OWN_SQL).with(privileged)
     }
 
-    /// For Reeve's own SQL as a role other than the admin account. Such a role cannot lift `temp_file_limit`.
+    /// For Reeve's own SQL as a role other than the admin account. Such a role cannot turn off `temp_file_limit`.
     /// `work_mem` is raised instead, so that sorts run in memory and need no temporary files.
     pub fn unprivileged(major: u32) -> SessionSettings {
         let own = [("work_mem", "64MB"), ("local_preload_libraries", "")];

@@ -1,9 +1,10 @@
 //! Distinguishes Reeve's databases and roles from all others on a shared server.
 //!
-//! Each Reeve cluster has an owner role and a marker role (`mark` in the code). The marker role cannot log in. A
-//! database belongs to this cluster if the owner role owns the database. A role belongs to this cluster if the marker
-//! role is a member of that role. The owner and the membership are set by the statement that creates the object, and
-//! no tenant can change them.
+//! Each Reeve cluster has an owner role, and a marker role (`mark` in the code) that cannot log in.
+//! - A database belongs to this cluster if the owner role owns the database.
+//! - A role belongs to this cluster if the marker role is a member of that role.
+//!
+//! The ownership and the membership are set by the statement that creates the object, and no tenant can change them.
 //!
 //! The admin account is a member of the marker role, and so has the privileges of all of the cluster's roles.
 
@@ -36,8 +37,8 @@ const OWNER: &str = "ctl_owner";
 const OWN_CONTROL_ROLES: [&str; 6] =
     [OWNER, "ctl_replicator", DUMP_ROLE, "ctl_load", "ctl_move", "ctl_audit"];
 
-/// The size of the admin pool. An idle agent holds at most two more connections: one for the acting agent's lock, and
-/// one for [`Server::observer`].
+/// The size of the admin pool. Outside the pool, an idle agent keeps at most two connections. One holds the group's
+/// advisory lock (see `acting`), and the other serves [`Server::observer`].
 const IDLE_MAX: usize = 2;
 
 const FOREIGN_NAMED: &str = "SELECT 'database ' || datname FROM pg_database \
@@ -93,8 +94,8 @@ impl Server {
         }
     }
 
-    /// A handle for reading only. Its sessions do not need the acting agent's lock, and they stay open when another agent
-    /// takes over the server.
+    /// A handle for reading only. It works even if this agent does not hold the group's advisory lock, and its
+    /// sessions stay open when another agent takes over the server.
     pub fn observer(&self) -> Server {
         let pool = self.sharing().map(|sharing| &sharing.observer_pool);
         Server { fence: None, admin_pool: Arc::clone(pool.unwrap_or(&self.admin_pool)), ..self.clone() }
@@ -136,7 +137,7 @@ impl Server {
         }
     }
 
-    /// The tenant id under which the shadow database and its roles are created. See [`tenant::shadow_id`].
+    /// The tenant id for the shadow database (a scratch database) and its roles. See [`tenant::shadow_id`].
     pub fn shadow_id(&self) -> TenantId {
         let own = |sharing: &Sharing| TenantId::from_random(sharing.number >> 32);
         self.sharing().map_or_else(tenant::shadow_id, own)
@@ -187,8 +188,8 @@ impl Server {
         identifiers::ours(sql.replace("{account}", &literal(&self.connector().account)))
     }
 
-    /// Fails if `text` names a tenant's database or role that exists but does not belong to this cluster. Every script
-    /// of an admin session is checked here.
+    /// Looks for the names of tenants' databases and roles in the SQL `text`. Fails if such an object exists but does
+    /// not belong to this cluster. Every script of an admin session is checked here.
     pub(crate) async fn refuse_foreign(&self, session: &mut PgConnection, text: &str) -> Result<(), Error> {
         if !self.is_shared() {
             return Ok(());

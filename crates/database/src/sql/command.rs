@@ -98,8 +98,8 @@ impl Changes {
         self.is_in_clause = ["select", "as", "for", "do", "key", "on", "then", ",", "."].into_iter().any(is);
     }
 
-    /// If a WITH or EXPLAIN ANALYZE statement contains commands that change rows, the first such command becomes
-    /// `command.action`, for example "DELETE". Returns the remaining commands that change rows.
+    /// Returns the nested commands that change rows, such as "DELETE". For a WITH or EXPLAIN ANALYZE statement, the
+    /// first nested command is not returned, but replaces `command.action`.
     pub(super) fn apply(self, command: &mut Command, words: &[String]) -> Vec<String> {
         let is_analyzed = words.iter().any(|word| word == "analyze" || word == "analyse");
         let runs_them = match words.first().map_or("", String::as_str) {

@@ -44,9 +44,10 @@ pub struct Statement {
 /// Whether a keyword or a name, with its quotes if it has any, may be shown.
 type IsKnown<'a> = &'a dyn Fn(&str) -> bool;
 
-/// Splits and redacts a text. `is_valid` means that PostgreSQL has parsed exactly this text, so every quote in it is
-/// closed. In that case, this function rules out a value of `standard_conforming_strings` that would leave a quote
-/// open.
+/// Splits and redacts a text.
+///
+/// `is_valid` means that PostgreSQL has parsed exactly this text, so every quote in it is closed. If one value of
+/// `standard_conforming_strings` would leave a quote open, the session must then have used the other value.
 pub fn statements(text: &str, is_valid: bool, is_known: IsKnown<'_>) -> Vec<Statement> {
     let is_possible =
         |escapes: &bool| !is_valid || tokens(text, *escapes).all(|(class, _)| class != Class::Unterminated);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_backslashes_keep_every_statement_listed_and_every_literal_hidden() {
+    fn an_ambiguous_backslash_neither_hides_a_statement_nor_reveals_a_literal() {
         for text in [r"SELECT 'a\'; DROP TABLE secret; --'", r"SELECT 'a\''; DROP TABLE secret; --'"] {
             let all = statements(text, true);
             let dropped = all.iter().find(|one| one.command.action == "DROP TABLE");

@@ -33,8 +33,8 @@ const SESSIONS: &str = "
     FROM s ORDER BY CASE WHEN blockers <> '{}' THEN 2 WHEN pid IN (SELECT unnest(blockers) FROM s) THEN 1 ELSE 3 END,
         xact_start NULLS LAST, pid LIMIT 200";
 
-/// Selects statistics on the statements of the tenant's services. The tenant's two logins alternate and run the same
-/// statements, so their statistics are summed.
+/// Selects statistics on the statements of the tenant's services. The services switch between two logins at each
+/// password rotation, so the statistics of both logins are summed.
 const STATEMENTS: &str = "
     SELECT coalesce(left(min(s.query), 8000), ''), sum(s.calls)::bigint, sum(s.total_exec_time), max(s.max_exec_time),
         sum(s.rows)::bigint
@@ -54,8 +54,8 @@ const NOT_LOADED: &str = "PostgreSQL runs without pg_stat_statements. \
 const NOT_PROVIDED: &str = "at the provider, add pg_stat_statements to shared_preload_libraries, \
     and run CREATE EXTENSION pg_stat_statements in the database postgres";
 
-/// Cancels or terminates a session. Returns NULL, and does nothing, if the session has begun another statement since
-/// `$6`.
+/// Cancels a session's statement, or terminates the session. `$6` is the start time of the statement that the caller
+/// saw. If the session has since begun another statement, the query does nothing and returns NULL.
 const SIGNAL: &str = "
     SELECT CASE WHEN $6::bigint IS NOT NULL AND (extract(epoch FROM query_start) * 1000000)::bigint IS DISTINCT FROM $6 THEN NULL
         WHEN $4 THEN pg_terminate_backend(pid) WHEN state = 'active' THEN pg_cancel_backend(pid) ELSE false END

@@ -72,9 +72,9 @@ pub async fn apply(server: &Server, tenant: &TenantId, change: Change) -> Result
         Change::Allow => {
             let allow = format!("{ALLOW}{}", quoted(&server.connector().account));
             match server.in_one_transaction(database, &[define_function(&allow)]).await {
-                // The tenant has created a schema named `_reeve_agent`. This release cannot block growth while that
-                // name is taken. So any block comes from release 0.2, and it is enough to drop that release's trigger
-                // function.
+                // The tenant has created its own schema named `_reeve_agent`, so this release could not have
+                // installed its triggers. If growth is blocked, release 0.2 blocked it. It is enough to drop that
+                // release's trigger function.
                 Err(error) if error.code() == agent_schema::NAME_IS_TAKEN => {
                     return server.in_one_transaction(database, &[REMOVE_0_2.to_owned()]).await;
                 }

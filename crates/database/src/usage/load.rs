@@ -28,7 +28,7 @@ pub struct Counters {
     pub rows_written: u64,
 }
 
-/// The facts about a database that the agent needs in addition to the database's load.
+/// A database's OID, raw counters and connection limit at the time of a sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Database {
     /// The OID changes when a restore replaces the database.
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_compare_only_the_same_database_and_counters_never_decrease() {
+    fn rates_are_zero_after_a_reset_a_restore_or_a_dip_in_a_counter() {
         let database = |oid, transactions, query_ms| Database {
             oid,
             counters: Counters { transactions, query_ms, ..Counters::default() },

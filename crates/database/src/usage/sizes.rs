@@ -33,7 +33,7 @@ struct Measured {
 impl Sizes {
     /// Measures the databases that are most overdue, and adds all known sizes to the sample.
     pub async fn fill(&mut self, server: &Server, sample: &mut Sample) {
-        // Keep the known sizes if PostgreSQL did not respond in this round.
+        // A limit of 0 means that PostgreSQL did not respond in this round. Keep the known sizes.
         if sample.report.connection_limit == 0 {
             return;
         }

@@ -22,7 +22,7 @@ const RUNNING: &str = "
     WHERE state = 'active' AND backend_type = 'client backend' AND usename IN (datname || '_a', datname || '_b')
         AND query_start <= now() - $1::bigint * interval '1 millisecond' AND datid IN {our_databases}";
 
-/// One run of a statement. It has no `Debug`, because the statement's text may contain a tenant's data.
+/// One execution of a statement. It has no `Debug`, because the statement's text may contain a tenant's data.
 pub struct Run {
     pub tenant: TenantId,
     pub pid: i32,
@@ -59,7 +59,7 @@ pub async fn sample(server: &Server, threshold_ms: u32) -> Result<Vec<Run>, Erro
     Ok(runs.collect())
 }
 
-/// Follows runs from sample to sample, so that each is reported once.
+/// Tracks running statements from one sample to the next, so that each statement is reported only once.
 #[derive(Default)]
 pub struct Tracker {
     /// The runs in the previous sample, keyed by pid and start time.

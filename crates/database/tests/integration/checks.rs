@@ -1,4 +1,4 @@
-//! The queries of isolation, health, usage and integrity checks.
+//! Tests the queries that check isolation, health, usage and integrity.
 
 use std::collections::{BTreeMap, BTreeSet};
 

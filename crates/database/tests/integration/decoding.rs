@@ -27,7 +27,7 @@ async fn an_account_with_replication_receives_changes(postgres: &Postgres) {
     let mut connection = Connection::open(&server, database).await.unwrap();
     let (lsn, _) = connection.create_slot(SLOT, false).await.unwrap();
     connection.start(SLOT, lsn).await.unwrap();
-    // The row is longer than a TLS record.
+    // Insert a row that does not fit into one TLS record.
     let insert = "INSERT INTO patient (name) VALUES (repeat('x', 100000) || 'Mai')";
     run(&mut postgres.application(&tenant).await, insert).await.unwrap();
     let streaming = async {

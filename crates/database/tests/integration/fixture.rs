@@ -27,8 +27,8 @@ use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, Row};
 use tempfile::TempDir;
 use zeroize::Zeroizing;
 
-/// On a shared server, `ADMIN` is Reeve's account and `PROVIDER` is the operator's superuser. Both names differ from
-/// `ctl_agent`, the superuser of a server that the agent runs.
+/// On a shared server, `ADMIN` is Reeve's account and `PROVIDER` is the operator's superuser. (A server that the agent
+/// runs has the superuser `ctl_agent` instead.)
 pub const ADMIN: &str = "admin";
 pub const PROVIDER: &str = "provider";
 /// The allowed extensions. A migration can create the first, and only a superuser can create the second.
@@ -247,7 +247,7 @@ pub fn spec(id: TenantId) -> TenantSpec {
     }
 }
 
-/// A running server. Dropping it stops the server, and searches its files for secrets.
+/// A running PostgreSQL server. Dropping this value stops the server, and searches its files for leaked secrets.
 struct Process {
     folder: TempDir,
     programs: Programs,

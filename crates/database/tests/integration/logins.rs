@@ -23,8 +23,8 @@ pub async fn a_login_works_until_it_is_disabled(postgres: &Postgres) {
     assert_eq!(run(&mut session, INSERT).await.unwrap(), ["Mai"]);
     assert!(roles::all(server).await.unwrap()[0].matches(&wanted));
 
-    // Only a superuser account can log the login's statements and detect a changed password. For the ordinary
-    // account, the warning names the two missing capabilities.
+    // Only a superuser can turn on statement logging for the role, or detect that the role's password was changed.
+    // For the ordinary account, the warning names the two missing capabilities.
     let warning = roles::warning(server);
     let is_logged = run(&mut session, "SHOW log_statement").await.unwrap() == ["all"];
     assert_eq!([is_logged, !warning.contains("log_settings")], [postgres.is_superuser; 2]);

@@ -83,7 +83,7 @@ pub async fn prepare(
     Ok(created)
 }
 
-/// Like [`prepare`], for one extension of a dump that is loaded into a side database.
+/// Like [`prepare`], for one extension of a dump that is being loaded into `database`.
 pub async fn create_if_privileged(
     server: &Server,
     database: &str,
@@ -183,7 +183,7 @@ async fn create(
 fn describe(error: sqlx::Error) -> Error {
     let message = error.as_database_error().map(|error| error.message().replace(char::is_control, " "));
     match (Error::from(error), message) {
-        // A library or a script is missing.
+        // 58P01 means that the extension's library or script is missing, so a retry would not help.
         (error, Some(message)) if error.is_permanent() || error.code() == "58P01" => {
             refused(format!("{message} (SQLSTATE {})", error.code()))
         }

@@ -92,7 +92,7 @@ pub(crate) async fn create_reader(server: &Server, tenant: &TenantId) -> Result<
     server.execute_ending_blockers("postgres", &statements).await
 }
 
-/// After files have run, adjusts the privileges that default privileges cannot express.
+/// Makes the privilege changes that `ALTER DEFAULT PRIVILEGES` cannot express. Call it after migration files have run.
 pub async fn grant(session: &mut PgConnection, setup: &Setup) -> Result<(), Error> {
     run(session, grant_statements(setup)).await
 }
@@ -145,8 +145,8 @@ pub async fn current(server: &Server, tenant: &TenantId) -> Result<Vec<String>, 
     Ok([clear_defaults()].into_iter().chain(statements).collect())
 }
 
-/// Finds the privileges that the application lacks in this tenant's database. Returns SQL that withholds the same
-/// privileges in any other tenant's database.
+/// Finds the objects in this tenant's database on which the application lacks one of its usual privileges. Returns SQL
+/// that reproduces those objects' privileges in any other tenant's database.
 pub(crate) async fn revoked(server: &Server, tenant: &TenantId) -> Result<String, Error> {
     let missing = missing(&Ident::of(tenant), &reeve_schema::Layout::Numbered.into());
     let query = format!(

@@ -1,4 +1,5 @@
-//! Tables whose changes are hard to apply to a copy, with examples of such changes.
+//! Test cases for applying row changes to a move's copy of a database. Each case has tables, and changes that are hard
+//! to apply.
 
 pub struct Case {
     pub name: &'static str,

@@ -53,7 +53,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// `tables` runs in both databases, as the owner.
+    /// `tables` is SQL that runs in both databases, as the tenant's owner role.
     async fn new(postgres: &Postgres, tables: &str) -> Pair {
         let (server, tenant) = (&postgres.server, postgres.tenant().await);
         let (id, password) = (&tenant.spec.id, random_password());
@@ -91,7 +91,7 @@ impl Pair {
         }
         let refused = login::create(&side, "plain text", lsn, Route::Network).await;
         assert_eq!(refused.unwrap_err().code(), "BAD_ORDER");
-        // The second call keeps the position.
+        // The second call must not overwrite the LSN that the first call stored.
         for lsn in [lsn, u64::MAX >> 1] {
             login::create(&side, &verifier, lsn, Route::Network).await.unwrap();
         }
@@ -293,7 +293,7 @@ async fn finishing_needs_a_complete_copy_and_removes_temporary_objects(postgres:
     let identities =
         [identity("t", "default", "by_n"), identity("u", "nothing", ""), identity("v", "default", "")];
 
-    // Opening a complete copy makes it incomplete.
+    // Opening a new applier marks a complete copy as incomplete again.
     let mut applier = pair.applier().await;
     applier.begin().await.unwrap();
     applier.complete(&identities).await.unwrap();
@@ -330,8 +330,8 @@ async fn finishing_needs_a_complete_copy_and_removes_temporary_objects(postgres:
         (SELECT tgenabled FROM pg_trigger WHERE tgname = 'refuse'), \
         (SELECT count(*) FROM pg_constraint WHERE conname = 'cache_n_check'), to_regrole(current_database()))";
     assert_eq!(run(&mut pair.copy, state).await.unwrap(), ["-1 1 ind A 1"]);
-    // The login is now gone, as it would be if a failover of the target lost everything after the restore. Such a copy
-    // is refused.
+    // The move's temporary login has been dropped. The copy would look the same if the target had failed over and
+    // lost all changes since the restore, so `prepare` must refuse it.
     let refused = finish::prepare(&side, None, &progress).await.unwrap_err();
     assert_eq!(refused.code(), position::INCOMPLETE);
 }

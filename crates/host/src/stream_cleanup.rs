@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::handle::Host;
 
-/// Builds a query over the stream slots of the database `$2`, or of all databases if `$2` is NULL. It skips a
-/// standby's synced copies, which the slot sync worker manages. The column `synced` is read through `to_jsonb`,
-/// because it does not exist before PostgreSQL 17.
+/// Builds a query over the stream slots of the database `$2`, or of all databases if `$2` is NULL. On a standby, the
+/// query skips slots that were copied from the primary, because the slot sync worker manages them. The column `synced`
+/// does not exist before PostgreSQL 17, so it is read through `to_jsonb`.
 macro_rules! of_slots {
     ($select:literal, $condition:literal) => {
         concat!(

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 /// The state that one instance's change streams share with replication and the isolation check.
 #[derive(Default)]
 pub struct StreamState {
-    /// The WAL up to this LSN survives every failover except a forced failover. The value can decrease, so do not
-    /// cache it.
+    /// The WAL up to this LSN cannot be lost in a failover, unless the failover is forced. The value can decrease, so
+    /// do not cache it.
     pub safe_lsn: watch::Sender<u64>,
     /// Set during a switchover, while tenants are rejected and the streams send their remaining changes.
     pub is_draining: AtomicBool,

@@ -13,7 +13,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The activity of an instance's processes since the agent began to wait.
 pub(crate) struct Activity {
-    /// The states seen so far. Only a new state is progress, so repeating a failed attempt does not count.
+    /// The process states seen so far. Only a state that is not in this set counts as progress. A process that repeats
+    /// a failed attempt returns to an earlier state, so it counts as idle.
     seen: BTreeSet<String>,
     advanced_at: Instant,
     checked_at: Instant,
@@ -77,8 +78,8 @@ fn state(title: String, read: impl Fn(&str) -> String) -> Option<String> {
     match title.split([' ', '\0']).next()? {
         "startup" | "walsender" | "archiver" => Some(title),
         "checkpointer" => {
-            // Each flush causes a context switch, so a growing count of switches shows progress. Use the count only
-            // during a flush, because it also grows while the checkpointer merely polls a hung standby.
+            // Each flush causes a context switch, so a growing count of switches shows progress. But the count also
+            // grows while the checkpointer merely polls a hung standby. So use the count only during a flush.
             let status = read("status");
             let is_flushing = ["State:\tD", "State:\tt"].iter().any(|state| status.contains(state));
             let waits = line(&status, "voluntary_ctxt_switches").filter(|_| is_flushing);

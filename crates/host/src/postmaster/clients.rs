@@ -1,4 +1,4 @@
-//! Ends the sessions that could still write after the instance has changed to `Mode::Closed`.
+//! Ends clients' sessions. `Mode::Closed` refuses only new logins, so a session that is already open could still write.
 
 use std::time::Duration;
 
@@ -26,8 +26,9 @@ const CLIENTS: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NOT I
 impl Postmaster {
     /// Ends all clients' sessions, and returns once they are gone.
     ///
-    /// The caller must open `session` after the change to `Mode::Closed`. By then, every backend that uses the earlier
-    /// HBA rules has already started, so this function finds all of them.
+    /// The caller must open `session` after the change to `Mode::Closed`. The postmaster reloads the HBA rules before
+    /// it accepts that connection. So every backend with the earlier rules already exists, and this function finds
+    /// them all.
     pub(crate) async fn end_client_sessions(&self, session: &mut PgConnection) -> Result<(), Error> {
         let (mut pids, mut is_first) = (self.processes()?, true);
         loop {

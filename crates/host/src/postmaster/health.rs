@@ -1,4 +1,4 @@
-//! Checks whether a new client could log in and commit, without writing any WAL.
+//! Checks whether a new client could log in and commit. The check itself writes no WAL.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum free space: one WAL segment. Root's reserved blocks do not count, because PostgreSQL cannot use them.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-/// Returns the first missing file that a login or a recovery needs, and whether a setting makes sessions read-only.
+/// Checks the files that a login or a recovery needs, and returns the first missing file. Also returns whether a
+/// setting makes sessions read-only.
 /// `datconnlimit = -2` marks a database that is being dropped. 1663 is the OID of the default tablespace.
 const CHECK: &str = "SELECT (SELECT path FROM ( \
         SELECT 'base/' || oid || '/' || file FROM pg_database, unnest(ARRAY['PG_VERSION', 'pg_filenode.map']) AS file \

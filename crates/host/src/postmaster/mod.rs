@@ -129,8 +129,9 @@ impl Postmaster {
         self.pid_and_state().is_some_and(is_active) && self.status().as_deref() == Some("ready")
     }
 
-    /// Whether PostgreSQL is ready and its start has been recorded, so that `ensure_running` has nothing to do. If a
-    /// start finished after its timeout, this stays false until `ensure_running` is called again.
+    /// Whether PostgreSQL is ready and the agent has recorded the successful start. If so, `ensure_running` has
+    /// nothing to do. If PostgreSQL became ready only after `ensure_running` timed out, this returns false until that
+    /// function is called again.
     pub fn is_running(&self) -> bool {
         matches!(self.restarts.lock().phase, Phase::Running(_)) && self.is_ready()
     }
@@ -147,11 +148,11 @@ impl Postmaster {
             let _ = child.try_wait();
         }
         let text = fs::read_to_string(self.installation.settings.data_dir.join("postmaster.pid")).ok()?;
-        // initdb's single-user server writes a negative number.
+        // initdb's single-user server writes a negative pid.
         let raw: i32 = text.lines().next()?.trim().parse().ok().filter(|raw| *raw > 0)?;
         let pid = Pid::from_raw(raw)?;
-        // The pid may have been reused, or may belong to a zombie. So check the process's name and state. The file's
-        // format is "pid (comm) state …".
+        // The pid may have been reused, or may belong to a zombie. So check the process's name and state. The format
+        // of `stat` is "pid (comm) state …".
         let stat = fs::read_to_string(format!("/proc/{raw}/stat")).ok()?;
         let (name, state) = stat.rsplit_once(')')?;
         let state = state.trim_start().chars().next()?;

@@ -56,8 +56,8 @@ impl ProcessTitle {
         self.role == "ctl_agent" && self.is_local
     }
 
-    /// Whether this backend is logging in and waits for a lock that every login needs. A wait for a lock on the
-    /// backend's own database does not count.
+    /// Whether this backend's login is blocked by a lock that every login needs. A lock that affects only this
+    /// backend's database does not count.
     pub(crate) fn is_login_blocked(&self) -> bool {
         let is_ours = self.is_superusers() && self.database == "postgres";
         self.is_waiting && (self.command == "authentication" || is_ours && self.is_logging_in())

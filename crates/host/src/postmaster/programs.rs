@@ -1,6 +1,7 @@
 //! Notices that PostgreSQL's program files were replaced under a running postmaster, as a package update does.
 //!
-//! Such a postmaster loads new libraries into old code, which can break PL/pgSQL and replication.
+//! The running server then loads the new libraries into its old executable. That mix can break PL/pgSQL and
+//! replication.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +15,8 @@ use super::Postmaster;
 
 /// An update counts as finished when the files have not changed for this long.
 const SETTLE: Duration = Duration::from_secs(4);
-/// Replaces `SETTLE` on a primary. If all members are updated at once, this longer time lets the standbys report their
-/// new programs before the primary does.
+/// A primary waits this long instead of `SETTLE`. So if all members are updated at once, the standbys report their new
+/// programs to the registry first.
 const PRIMARY_SETTLE: Duration = Duration::from_secs(8);
 
 /// A fingerprint of the installed program files.

@@ -15,7 +15,7 @@ use super::Postmaster;
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// How long to wait for the backend to exit by itself if its socket cannot be closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The client's socket is among a backend's first file descriptors.
+/// How many of a backend's file descriptors are searched for the client's socket, which always has a low number.
 const DESCRIPTORS_MAX: i32 = 64;
 
 impl Postmaster {

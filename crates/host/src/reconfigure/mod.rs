@@ -1,7 +1,7 @@
 //! Applies the group's settings, restarts PostgreSQL on request, and reverts values that prevent a start.
 //!
 //! ```text
-//! desired ─► not protected? ─► `postgres -C` accepts it? ─► accepted ─► postgresql.conf ─► reload
+//! new value ─► Reeve allows it? ─► `postgres -C` accepts it? ─► accepted ─► postgresql.conf ─► reload
 //! a start fails ─► revert some changes and retry ─ … ─► last good values; the reverted values are rejected
 //! ```
 
@@ -67,7 +67,8 @@ async fn accept(host: &Host, desired: &Config, read_revision: Revision) -> Resul
             None => drop(stored.accepted.insert(name, value)),
         }
     }
-    // Hold the lock so that the isolation check does not run between storing the settings and writing the file.
+    // Hold the lock from storing the settings until the file is written. Otherwise the periodic isolation check could
+    // find that the file differs from the stored settings.
     let _files = host.hba().update_lock.lock().await;
     if stored.accepted.contains_key("wal_level") {
         // A standby that joins later gets the group's settings only after its first start. So record the WAL level in

@@ -11,9 +11,9 @@ use crate::mode::Mode;
 
 const POLL: Duration = Duration::from_millis(50);
 const HANDOFF_MAX: Duration = Duration::from_secs(120);
-/// A standby cannot run with lower limits, such as `max_connections`, than its primary. So before a restart that
-/// lowers a limit, the standby waits up to this long to replay the primary's change of that limit. The wait is
-/// bounded, because the primary may never lower its limits.
+/// A standby's limits, such as `max_connections`, must be at least as high as its primary's. So before a standby
+/// restarts with a lower limit, it waits until the replayed WAL shows that the primary has lowered the limit too. It
+/// waits at most this long, because the primary may never do so.
 const LIMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Restarts PostgreSQL if its programs were replaced, or if its `wal_level` is too low for change streams. Safe to
@@ -30,7 +30,8 @@ pub(super) async fn restart_for_update(host: &Host) -> Result<(), Error> {
     } else {
         return Ok(());
     }
-    // A primary restarts in place. If a standby could take over, the registry would have ordered a switchover instead.
+    // A primary restarts in place, that is, without a failover. The registry requests this restart only if no standby
+    // can take over. Otherwise it orders a switchover.
     end_postmaster(host, host.leads_standbys()).await?;
     host.supervisor().bring_up().await
 }
@@ -56,8 +57,8 @@ pub(super) async fn limits_to_lower(host: &Host) -> Result<Vec<&'static str>, Er
 }
 
 async fn end_postmaster(host: &Host, in_place: bool) -> Result<(), Error> {
-    // Clients cannot connect during the shutdown checkpoint. Run a checkpoint now, so that the shutdown checkpoint is
-    // short. A failure here does no harm.
+    // Clients cannot connect during the shutdown checkpoint. Shorten that checkpoint by running another one first. A
+    // failure here does no harm.
     let _ = sqlx::raw_sql("CHECKPOINT").execute(host.server()).await;
     if !in_place {
         drain_streams(host).await;

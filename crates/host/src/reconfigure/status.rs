@@ -9,8 +9,8 @@ use super::restart::limits_to_lower;
 use crate::handle::Host;
 use crate::tuning::logical;
 
-/// Each line of the configuration files: its name, whether `ALTER SYSTEM` wrote it, and whether it could not be
-/// applied.
+/// Returns a row for each line of the configuration files. The row has the setting's name, whether `ALTER SYSTEM`
+/// wrote the line, and whether applying the line failed.
 const IN_FILES: &str = "SELECT lower(name), sourcefile <> current_setting('config_file'), error IS NOT NULL \
     FROM pg_file_settings WHERE name IS NOT NULL";
 /// The running values of the settings. A value is NULL if the agent's own session overrides it.
@@ -32,14 +32,14 @@ pub async fn settings_status(host: &Host) -> Result<Status, Error> {
     let tuning = host.tuning();
     let stored = tuning.stored.lock().clone();
     let names = stored.desired.settings.keys().chain(stored.rejected.keys());
-    // Also report `wal_level`, and the logical decoding settings that ALTER SYSTEM has changed. The registry needs to
-    // know whether they keep this member from running change streams.
+    // Also report `wal_level`, and the logical decoding settings that ALTER SYSTEM has changed. The registry checks
+    // these settings to find out whether this member can run change streams.
     let (altered, logical) = (host.installation().altered_settings(), logical::settings());
     let logical = logical.iter().map(|(name, _)| name);
     let names = names.chain(logical.filter(|name| *name == "wal_level" || altered.contains_key(*name)));
     let mut names: BTreeSet<&String> = names.chain(tuning.defaults.keys()).collect();
 
-    // A new session has the values that the postmaster has now.
+    // Open a new session, because it inherits the postmaster's current values.
     let mut session = host.server().control("postgres").await?;
     let lines: Vec<(String, bool, bool)> = sqlx::query_as(IN_FILES).fetch_all(&mut session).await?;
     let rows: Vec<(String, Option<String>, bool)> = sqlx::query_as(RUNNING)

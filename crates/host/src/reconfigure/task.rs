@@ -1,4 +1,5 @@
-//! The task that applies settings as the registry sends them, and keeps their status for heartbeats.
+//! The task that applies the PostgreSQL settings that the registry sends. It also keeps the settings' latest status,
+//! which the agent's heartbeats report.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -16,13 +16,12 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How often a check includes a login. Logins are kept rare, because PostgreSQL logs them. After a failure, every
 /// check includes a login.
 const LOGIN_PERIOD: Duration = Duration::from_secs(5);
-/// How long PostgreSQL may be unresponsive. This is long enough for two logins to time out. A server that is merely
-/// slow should answer at least one of them.
+/// How long PostgreSQL may be unresponsive before a fault is reported. This allows for two login attempts. A server
+/// that is merely slow should answer at least one attempt.
 const SILENT_MAX: Duration = Duration::from_secs(20);
 const PRIMARY_FAULT_MAX: Duration = Duration::from_secs(5);
-/// How long a standby's fault must last before it is reported. This is shorter than `PRIMARY_FAULT_MAX`, so if all
-/// members have the same fault, the standbys report it first. The registry then does not fail over to an unhealthy
-/// standby.
+/// How long a standby's fault must last before it is reported. This is shorter than `PRIMARY_FAULT_MAX`. So if all
+/// members have the same fault, the standbys report it first, and the registry knows not to fail over to them.
 const STANDBY_FAULT_MAX: Duration = Duration::from_secs(2);
 
 const CHECK: &str = "health";

@@ -15,7 +15,7 @@ use crate::guard::{self, Guard};
 use crate::mutant;
 
 const DEFAULT: Duration = Duration::from_millis(LEASE_MS);
-/// How many renewals are attempted before the guard would stop PostgreSQL.
+/// How many renewal attempts fit into one lease. If they all fail, the guard stops PostgreSQL.
 const RENEWALS: u32 = 5;
 
 pub(super) struct Lease {
@@ -29,7 +29,8 @@ pub(super) struct Lease {
 struct State {
     /// When the lease expires, measured on the clock of `guard::now`.
     deadline: Duration,
-    /// The lease length for the next renewal. `last_length` is the length that set the current deadline.
+    /// The lease length that the next renewal will use. `last_length` is the length from which the current deadline
+    /// was computed.
     length: Duration,
     last_length: Duration,
     is_enforced: bool,
@@ -56,7 +57,7 @@ impl Lease {
         self.state.lock().length = chosen.unwrap_or(DEFAULT);
     }
 
-    /// The lease ends at most this long after the last renewal.
+    /// The lease expires at most this long after the last renewal.
     pub(super) fn longest_ms(&self) -> u64 {
         let state = self.state.lock();
         state.length.max(state.last_length).as_millis() as u64

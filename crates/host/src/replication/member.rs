@@ -1,4 +1,5 @@
-//! The state that a member's tasks share, and the loop that turns each topology into one goal.
+//! The state that a member's tasks share, and the member's main loop. The loop reads the group's topology and picks a
+//! goal, such as leading the group or following the primary.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -66,8 +67,8 @@ pub(super) struct Memory {
     pub faults: BTreeMap<&'static str, String>,
     /// `ALTER SYSTEM` has overridden a setting that durability depends on, and the override may still be in force.
     pub has_overrides: bool,
-    /// On a standby: the pair of the last received LSN and PostgreSQL's start count, followed by the time when this
-    /// agent first saw that pair.
+    /// Set on a standby, as `((lsn, starts), since)`. `lsn` is the last received LSN, and `starts` is how often
+    /// PostgreSQL was started. `since` is when this agent first saw these two values.
     pub received: Option<((Option<u64>, u32), Instant)>,
     /// The member's last clone failed because the primary has a damaged page.
     pub is_source_damaged: bool,
@@ -125,15 +126,16 @@ impl Member {
         }
     }
 
-    /// Whether this member can run as its group's only member. A primary that was fenced before its last standby was
-    /// removed must first win an election.
+    /// Whether this member can run as its group's only member. A fenced primary cannot, even after its last standby is
+    /// removed. It must first win an election.
     fn runs_standalone(&self, topology: &Topology) -> bool {
         let saved = self.store.get();
         let was_fenced = saved.has_had_standbys && self.host.installation().has_standby_signal();
         topology.is_single_member() && saved.stage == Stage::Open && !was_fenced
     }
 
-    /// Starts a new goal. The report gets the new epoch only now, when all work for an older epoch has been cancelled.
+    /// Starts a new goal. The member begins to report the new epoch only here, after all work for an older epoch has
+    /// been cancelled.
     fn begin(&self, goal: &Goal, epoch: u64) {
         if *goal != Goal::RunAlone {
             info!(?goal, "the group's topology has changed");
@@ -335,8 +337,8 @@ impl Member {
         });
     }
 
-    /// Sets the role, and clears the report fields that belong to the previous role. Even a primary's first report
-    /// lists every other member, because the registry treats an unlisted standby as stalled.
+    /// Sets the role, and clears the report fields that belong to the previous role. A new primary's report lists
+    /// every other member from the start, because the registry treats an unlisted standby as stalled.
     pub(super) fn set_role(&self, role: MemberRole) {
         let peers = self.topology().peer_names();
         self.edit_report(|report| {

@@ -56,7 +56,8 @@ use crate::tasks::Tasks;
 /// The timeout for ending the sessions that an earlier agent process left in PostgreSQL. The wait is bounded, because
 /// the agent must start even if PostgreSQL is frozen. Otherwise the agent could not replace the frozen server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// After it has stopped a primary, the agent waits this long for the registry to receive the report of the stop.
+/// After the agent stops a primary, it reports the stop and waits up to this long for the registry to acknowledge the
+/// report.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Used instead of `HANDOVER_TIMEOUT` when replication is asynchronous. It is longer, because without the report the
 /// registry could elect a standby that lacks the last commits.
@@ -206,9 +207,9 @@ impl Replicator {
         self.member.host.clone()
     }
 
-    /// Starts the task that notices if this primary's data reverts to an older state. The server then rejects tenants
-    /// until an operator resumes it. The returned receiver holds the epoch of the last such resume, or 0 if there was
-    /// no resume.
+    /// Starts a task that checks whether this primary's data has reverted to an older state. If it has, the server
+    /// rejects tenants until an operator resumes the server. The returned receiver holds the epoch in which the server
+    /// was last resumed, or 0 if it never was.
     pub fn watch_position(&self, api: Api, pitr: Pitr) -> watch::Receiver<u64> {
         let (resumed, receiver) = watch::channel(0);
         self.member
@@ -257,8 +258,8 @@ impl Member {
     async fn take_over(&self) -> anyhow::Result<()> {
         let host = &self.host;
         let is_running = host.postmaster().exists();
-        // If the saved state was lost and rebuilt, it does not show whether a clone or rewind was interrupted. So
-        // look for signs of an interruption on disk.
+        // The agent may have lost its saved state and reconstructed it. The state then does not show whether a clone
+        // or rewind was interrupted. So look for signs of an interruption on disk.
         if !is_running && self.store.get().wal_epoch == 0 && self.shows_rebuild() {
             self.store.update(|saved| saved.data = Data::Incomplete).await?;
         }
@@ -312,9 +313,9 @@ fn start_lease_thread() -> std::io::Result<Handle> {
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("lease".to_owned());
     thread.spawn(move || {
-        // Use the guard's priority. Otherwise a busy host could starve the renewals, while the guard still
-        // runs and stops PostgreSQL. On Linux the call affects only this thread. The call may fail, because it
-        // needs a privilege that the agent may not have.
+        // Run at the same high priority as the guard, the process that stops PostgreSQL when the lease expires.
+        // Otherwise a busy host could delay the renewals until the guard does so. On Linux the call affects only this
+        // thread. The call may fail, because it needs a privilege that the agent may not have.
         let _ = rustix::process::setpriority_process(None, -20);
         runtime.block_on(std::future::pending::<()>())
     })?;

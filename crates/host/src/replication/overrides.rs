@@ -52,8 +52,9 @@ impl Member {
         self.memory.lock().has_overrides
     }
 
-    /// Returns the entries of `RESETS` whose setting is in `postgresql.auto.conf` or in `in_force`. In a group without
-    /// standbys, `synchronous_standby_names` is left alone, since no value can make commits less durable there.
+    /// Returns the entries of `RESETS` whose setting is in `postgresql.auto.conf` or in `in_force`. Skips
+    /// `synchronous_standby_names` if the group has no standbys, because overriding it then cannot make commits less
+    /// durable.
     fn overrides(&self, in_force: &[String]) -> Vec<(&'static str, &'static str)> {
         let altered = self.host.installation().altered_settings();
         let mut found = RESETS.to_vec();

@@ -15,8 +15,8 @@ use crate::disk;
 const FILE: &str = "replication.json";
 const FORMAT: u32 = 1;
 
-/// The saved state. The default describes a group's only member, which needs no file. If the file is missing, the
-/// `startup` module decides whether it was lost or never needed.
+/// The saved state. The default value describes the only member of a group, and is not written to the file. So a
+/// missing file was either lost or never needed. The `startup` module finds out which.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     format: u32,
@@ -53,8 +53,8 @@ pub(super) enum Data {
     Incomplete,
     /// The directory was rewound. PostgreSQL has not yet replayed enough WAL to make it consistent.
     Rewound,
-    /// The member's WAL has diverged from its primary's WAL, so the member must be cloned again. The field is an LSN.
-    /// The member acknowledged no WAL after that LSN.
+    /// The member's WAL has diverged from its primary's WAL, so the member must be cloned again. The field is the
+    /// highest LSN that the member may have acknowledged to the primary.
     Diverged(u64),
 }
 
@@ -70,7 +70,7 @@ pub(super) struct DivergedWal {
     pub commits: Option<u64>,
 }
 
-/// The file and its content. A change is visible only once it is on disk.
+/// The saved state in memory, and the path of its file. Readers see a change only once it is on disk.
 #[derive(Clone)]
 pub(super) struct Store {
     path: Arc<Mutex<PathBuf>>,

@@ -60,8 +60,8 @@ pub(super) async fn decide(
         store.update(forget).await?;
     }
     let saved = store.get();
-    // An agent of an earlier release may have joined without saving a role, so ask the registry once. If the registry
-    // is unreachable, run as the group's only member, as that release did.
+    // This agent may have joined under an earlier release, which did not save a role. So ask the registry once. If
+    // the registry is unreachable, assume that this is the group's only member, as the earlier release did.
     if !saved.is_undecided && saved.topology.is_single_member() && !data_dir.join("PG_VERSION").exists() {
         let _ = ask(store, name, api).await;
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! old primary   catch up ─► reject tenants ─► drain ─► write the record ─► shut down
-//! new primary   read the record ─► create its slots ─► delete the record ─► admit tenants
+//! new primary   read the record ─► create the slots ─► delete the record ─► admit tenants
 //! ```
 //! A stream is drained once its sink has received every change. The record (`Record`) lists the slots of the drained
 //! streams. It is stored in a PostgreSQL catalog, so it reaches the standbys through the WAL. The record is deleted
@@ -40,8 +40,8 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 /// The timeout for each phase while tenants are rejected: ending their sessions, the drain, and recreating the slots.
 const CLOSED_MAX: Duration = Duration::from_secs(10);
 
-/// Returns an LSN after all commits so far, including unflushed commits. The statement itself commits, so that this
-/// LSN gets flushed.
+/// Returns an LSN that is higher than that of any commit so far, even an unflushed commit. The statement itself
+/// commits, so the WAL is flushed up to this LSN.
 const NOW: &str = "SELECT (pg_logical_emit_message(true, 'reeve', '') - '0/0')::int8";
 const SLOTS: &str = "SELECT slot_name::text, datoid::int8, (confirmed_flush_lsn - '0/0')::int8 \
     FROM pg_replication_slots \
@@ -73,8 +73,9 @@ impl Record {
     /// Whether the record is still valid.
     ///
     /// A forced failover invalidates the record, since sinks may have changes that this member lacks. The record is
-    /// also invalid if more than one timeline has begun since it was written. The extra timeline means that there was
-    /// a recovery, or a promotion by an agent whose release does not delete the record.
+    /// also invalid if more than one timeline has begun since it was written. This member's own promotion explains
+    /// only one timeline. Another must come from a recovery, or from a promotion by an older agent that does not
+    /// delete the record.
     fn holds(&self, forced_epoch: u64, timeline: i64) -> bool {
         self.epoch >= forced_epoch && (self.timeline..=self.timeline + 1).contains(&timeline)
     }
@@ -229,7 +230,7 @@ impl Member {
     /// kept, except after a forced failover.
     ///
     /// If a former primary kept its slots, they would retain WAL for ever. And if that member were promoted again, the
-    /// slots would wrongly appear to have missed no change.
+    /// streams would resume from these outdated slots without reporting a gap.
     pub(super) async fn drop_stream_slots(&self) -> Result<(), Error> {
         if self.stream_slots_on_disk().is_empty() {
             return Ok(());

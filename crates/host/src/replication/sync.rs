@@ -50,8 +50,8 @@ pub(super) struct Answer {
     pub topology: Topology,
     pub has_lease: bool,
     pub admission_version: u64,
-    /// The revision that this member must report to confirm the admission version. It is 0 if the registry is not
-    /// waiting for a confirmation.
+    /// The member reports this revision to confirm that it has applied `admission_version`, the version of the list of
+    /// tenants to admit. It is 0 if the registry is not waiting for a confirmation.
     awaited_revision: u64,
     needed_wal_mb: Option<u64>,
     /// The role and epoch that the member sent in the corresponding report.
@@ -228,9 +228,9 @@ impl Exchange<'_> {
     }
 }
 
-/// Whether an answer is at least as new as the last answer that was used. If the call was sent after the last answer
-/// arrived, its answer counts as newer whatever its revision is. Revisions alone would not do, because a restored
-/// registry may have a lower revision, and a registry of release 0.2 sends no revision.
+/// Whether an answer is at least as new as the last answer that was used. If the call was sent after that last answer
+/// arrived, the new answer always counts as newer. Only overlapping calls are compared by revision. Revisions are not
+/// used in general, because a restored registry may have a lower revision, and release 0.2 sends none.
 fn is_newer(sent: Instant, revision: u64, last_used: Option<(Instant, u64)>) -> bool {
     last_used.is_none_or(|(arrived, last)| sent >= arrived || (last > 0 && revision >= last))
 }

@@ -110,10 +110,10 @@ pub(super) fn end_of_segments(data_dir: &Path) -> io::Result<u64> {
 
 /// Removes a timeline's first segment if the WAL in it stops before the timeline begins. PostgreSQL must be stopped.
 ///
-/// A timeline's first segment begins with a copy of the previous timeline's WAL, so a standby receives that WAL a
-/// second time. If the standby stops while it receives that copy, the copy stays incomplete. PostgreSQL then reads the
-/// copy instead of the original, and fails at every start. The copy is removed only if the original contains every
-/// byte of the copy.
+/// A new timeline's first segment starts as a copy of the previous timeline's last segment. A standby receives this
+/// copy from its first byte. If the standby stops during that transfer, the copy stays incomplete. PostgreSQL then
+/// reads the copy instead of the original, and fails at every start. The copy is removed only if the original contains
+/// every byte of the copy.
 pub(super) fn remove_incomplete_first_segments(data_dir: &Path) -> io::Result<()> {
     let (wal, segments) = (data_dir.join("pg_wal"), segments(data_dir)?);
     for (name, segment) in &segments {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histories_fork_where_the_first_of_them_leaves_the_shared_timeline() {
+    fn histories_fork_at_the_earliest_lsn_where_either_leaves_the_shared_timeline() {
         let first = History::parse(1, "").unwrap();
         let second = History::parse(2, "1\t0/50\tno recovery target specified\n").unwrap();
         let rival = History::parse(2, "1\t0/40\tx\n").unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_segment_is_removed_only_if_the_previous_timeline_has_all_of_it() {
+    fn an_incomplete_first_segment_is_removed_only_if_the_original_has_all_its_bytes() {
         for (received, is_kept) in [
             (&b"\0\0\0\0\0\0"[..], false),
             (b"ab\0\0\0\0", false),

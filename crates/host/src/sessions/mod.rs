@@ -47,8 +47,8 @@ const CONNECTING: &str = "SELECT pid FROM unnest($1::int4[]) AS pid WHERE pid NO
 /// `authentication_timeout` gives a client ten seconds for its startup packet, and ten more for its password.
 const CONNECTING_MAX: Duration = Duration::from_secs(21);
 
-/// Waits until every backend that is connecting now has logged in or exited. Such a backend still uses the HBA rules
-/// from when it connected.
+/// Waits until every backend that is currently connecting has logged in or exited. Such a backend is authenticated
+/// with the HBA rules that were in force when it connected, even if the rules have changed since.
 ///
 /// If a backend belongs to one of `logins` and is still connecting after `CONNECTING_MAX`, it is terminated. A login
 /// takes that long only if the client stalls on purpose, with `post_auth_delay`.

@@ -1,7 +1,8 @@
 //! Restarts the primary of a group with standbys. The server remains the primary, and there is no election.
 //!
-//! Such a restart is the only way to lower a limit such as `max_connections`. In all other cases, a member starts as a
-//! standby. A standby's limits must be at least as high as the limits recorded in the WAL that it replays.
+//! Normally every member starts as a standby, even the future primary. A standby's limits, such as `max_connections`,
+//! must be at least as high as the limits recorded in the WAL that it replays. So a limit can only be lowered by this
+//! kind of restart, which starts PostgreSQL directly as a primary.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

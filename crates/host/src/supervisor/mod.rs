@@ -94,8 +94,9 @@ impl Supervisor {
         self.bring_up().await
     }
 
-    /// Starts the postmaster. If it exits at once, it is started again with backoff, because the children of a killed
-    /// postmaster hold its shared memory for a moment. All these attempts count as one start.
+    /// Starts the postmaster, and retries with backoff if it exits at once. That can happen after the previous
+    /// postmaster was killed, because its children hold the shared memory for a moment. All these attempts count as
+    /// one start.
     ///
     /// In a group with standbys, this function only waits. The replication code starts PostgreSQL in such a group, and
     /// starts it as a standby.
@@ -127,7 +128,7 @@ impl Supervisor {
     }
 
     async fn accepts_connections(&self) -> bool {
-        // Try to connect during a shutdown too. When PostgreSQL refuses the connection, the agent closes its idle
+        // Try to connect even during a shutdown, because a refused connection makes the agent close its own idle
         // sessions. A smart shutdown would otherwise keep waiting for those sessions.
         self.postmaster.status().is_some_and(|status| status != "starting")
             && self.server.control("postgres").await.is_ok()

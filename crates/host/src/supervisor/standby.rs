@@ -9,8 +9,8 @@ use super::Supervisor;
 use crate::guard;
 
 const NO_LISTENER: &str = "--listen_addresses=";
-/// An option that delays the replay of the next commit by 24 days. A restart cancels a pause of replay that an
-/// operator has requested. This delay gives the agent time to pause replay again.
+/// An option that delays the replay of the next commit by 24 days. It is used when an operator has paused replay,
+/// because a restart cancels the pause. The delay gives the agent time to pause replay again.
 const HOLD_REPLAY: &str = "--recovery_min_apply_delay=24d";
 
 /// Whether a standby accepts TCP connections. Its Unix socket is always there.

@@ -24,7 +24,8 @@ pub(crate) struct Attempt {
     pub values: Values,
     /// The last good values that are still available as a fallback.
     last_good: Values,
-    /// The settings that were reverted, each with PostgreSQL's message. They count as rejected if this attempt works.
+    /// The settings that were reverted, each with PostgreSQL's error message. If PostgreSQL starts in this attempt,
+    /// their new values are recorded as rejected.
     pub blamed: Values,
 }
 

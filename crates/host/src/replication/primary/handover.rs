@@ -19,8 +19,9 @@ use crate::postmaster::activity::Activity;
 use crate::replication::member::Member;
 
 const SEGMENT_BYTES: i64 = 16 << 20;
-/// The size of one filler record. At most two filler records are in flight to the standbys, because clients' commits
-/// must wait until earlier WAL has been sent. The last `2 * CHUNK_BYTES` of a segment are left free for commits.
+/// The size of one filler record. A client's commit must wait until all earlier WAL has been sent, including the
+/// filler. To keep that wait short, at most two filler records are in flight to the standbys. The last `2 *
+/// CHUNK_BYTES` of a segment are left free for commits.
 const CHUNK_BYTES: i64 = 256 << 10;
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
@@ -167,8 +168,8 @@ impl Member {
 }
 
 impl Successors {
-    /// Chooses the target if there is one, or else the connected quorum members. If the quorum is empty, chooses all
-    /// connected standbys.
+    /// Chooses `target` if the registry has named one. Otherwise chooses the connected quorum members, or all
+    /// connected standbys if the quorum is empty.
     fn choose(target: &str, quorum: &[String], connected: &[Sender]) -> Successors {
         let names: Vec<String> = match (target, quorum) {
             ("", []) => connected.iter().map(|(name, ..)| name.clone()).collect(),
@@ -201,8 +202,8 @@ impl Successors {
     }
 }
 
-/// Lists the standbys' WAL senders. The query also finds WAL senders that serve a clone, and this function drops them.
-/// Their `application_name` contains a space, and a member's name never does.
+/// Lists the standbys' WAL senders, except those that serve a clone. A clone is recognized by a space in its
+/// `application_name`, because member names never contain a space.
 async fn senders(session: &mut PgConnection) -> Result<Vec<Sender>, Error> {
     let mut senders: Vec<Sender> = sqlx::query_as(SENDERS).bind(REPLICATOR).fetch_all(session).await?;
     senders.retain(|(name, ..)| !name.contains(' '));

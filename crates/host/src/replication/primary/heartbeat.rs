@@ -49,8 +49,8 @@ pub(super) struct Heartbeat {
     beats: VecDeque<Beat>,
     standbys: BTreeMap<String, Progress>,
     lost_slots: BTreeSet<String>,
-    /// A quorum's revision, and an LSN written after every walsender began to use that quorum.
-    /// The quorum is confirmed once its standbys have flushed that LSN.
+    /// A quorum's revision, and the LSN of a record that was written after every walsender began to use that quorum.
+    /// The quorum is confirmed once its standbys have flushed that record.
     barrier: Option<(u64, u64)>,
     confirmed: Option<u64>,
     /// Set while the promotion or the quorum's confirmation is waiting. Holds the reason for the wait, its start time,
@@ -196,7 +196,8 @@ impl Heartbeat {
         let has_overrides = self.member.has_overrides();
         match self.barrier {
             // The agent's settings for the quorum are not in effect, so some commits may not have waited for
-            // standbys. Discard the confirmation. The next barrier will come after those commits in the WAL.
+            // standbys. Discard the confirmation and the barrier. A new barrier will follow those commits in the WAL,
+            // so the quorum is confirmed again only when its standbys have them.
             Some((revision, _)) if has_overrides || (revision == quorum.revision && !is_loaded) => {
                 (self.barrier, self.confirmed) = (None, None);
             }

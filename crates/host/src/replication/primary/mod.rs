@@ -1,4 +1,5 @@
-//! Runs the leader of a group with standbys: promotes it, applies its quorum, admits tenants, and stops it.
+//! Runs this member as the primary of a group with standbys. Promotes PostgreSQL, applies the quorum, admits tenants,
+//! and finally stops PostgreSQL.
 
 mod handover;
 mod heartbeat;
@@ -37,8 +38,8 @@ const FAST_POLL: Duration = Duration::from_millis(5);
 const WATCH_PERIOD: Duration = Duration::from_millis(25);
 /// A primary that commits nothing for this long is frozen or hung.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The checkpoint after a promotion waits until tenants are admitted, because it would otherwise delay their
-/// admission. It waits at most this long.
+/// After a promotion, the agent postpones the checkpoint until tenants are admitted, but by at most this long. An
+/// earlier checkpoint would delay their admission.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 pub(super) const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(2);
 
@@ -77,8 +78,8 @@ impl Member {
             self.report_stopped().await;
         }
         self.edit_report(|report| report.promotion_failed = true);
-        // The registry now begins an election. If this is the group's only member, it can be elected only while
-        // PostgreSQL runs as a standby.
+        // The registry begins an election next. A member can be elected only while its PostgreSQL runs as a standby.
+        // So if the group has no other member, start PostgreSQL as a standby.
         if !self.host.postmaster().exists() {
             let _ = self.store.watch().wait_for(|saved| saved.topology.peers.is_empty()).await;
         }
@@ -174,7 +175,8 @@ impl Member {
         self.host.installation().control_file().await.ok()?.shutdown_lsn()
     }
 
-    /// Stops the primary's remaining processes, and reports that to the registry before anything is written to disk.
+    /// Stops the primary's remaining processes, and reports the stop to the registry. Writes nothing to disk before
+    /// the report.
     async fn report_end(&self) {
         if self.host.postmaster().is_shutting_down() && self.shutdown_lsn().await.is_some() {
             self.wait_for_last_wal().await;
@@ -223,8 +225,9 @@ impl Member {
         let names = settings.synchronous_standby_names.clone();
         self.host.config_files().set_member_settings(settings).await?;
         if !names.is_empty() && !commits_wait {
-            // Commits wait for standbys only once the checkpointer has reloaded the settings. It always handles a
-            // pending reload between checkpoints, so run a checkpoint.
+            // Commits wait for standbys only once the checkpointer has reloaded the settings. The checkpointer
+            // handles a pending reload before it starts a checkpoint. So run a checkpoint to be sure that it has
+            // reloaded.
             let mut session = self.host.server().control("postgres").await?;
             let show = sqlx::query_scalar::<_, String>("SHOW synchronous_standby_names");
             if show.fetch_one(&mut session).await? != names {
@@ -298,7 +301,8 @@ impl Member {
         .await;
     }
 
-    /// Runs a checkpoint on the new timeline. Until then, `pg_rewind` sees this server as still on its former timeline.
+    /// Runs a checkpoint on the new timeline. Before that checkpoint, `pg_rewind` treats this server as still being on
+    /// its former timeline.
     async fn checkpoint_after_promotion(&self) {
         let _ = timeout(CHECKPOINT_DELAY, self.host.wait_until_primary()).await;
         self.persist("checkpoint", async || {

@@ -56,9 +56,9 @@ impl Member {
 #[derive(Default)]
 struct CommitCounter {
     commits: u64,
-    /// The open transactions that have written a heartbeat message. `writers` has the open transactions that have
-    /// written any other record.
+    /// The open transactions that have written a heartbeat message, which the agent emits to renew its lease.
     heartbeats: HashSet<u32>,
+    /// The open transactions that have written any other record.
     writers: HashSet<u32>,
 }
 

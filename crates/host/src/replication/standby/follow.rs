@@ -24,8 +24,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A rewound standby is cloned again if it is not yet consistent and makes no progress for this long.
 const REWOUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// If a standby's start makes no progress for this long, the agent stops waiting to learn where the standby's WAL
-/// ends, and rewinds the standby anyway.
+/// The agent starts a standby to learn where its WAL ends. If the start makes no progress for this long, the agent
+/// goes by the WAL files on disk instead.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// While PostgreSQL fails to start, the agent checks this often whether the WAL needed for the start is lost.
 const LOST_WAL_PERIOD: Duration = Duration::from_secs(2);
@@ -55,8 +55,8 @@ impl Member {
     async fn follow_step(&self) -> Result<(), Error> {
         let saved = self.store.get();
         let is_on_timeline = saved.wal_epoch == saved.topology.epoch && self.left_history_at().is_none();
-        // Do not try again to clone a damaged primary. The clone would fail, and meanwhile this healthy standby could
-        // not stream.
+        // Do not retry the clone if the primary has a damaged page. The clone would fail again, and this healthy
+        // standby could not stream during the attempt.
         let is_futile = saved.topology.keep_data && self.memory.lock().is_source_damaged;
         let is_requested = saved.topology.reinit_revision > saved.reinit_done && !is_futile;
         let mut keeps_former = false;
@@ -106,8 +106,8 @@ impl Member {
         }
     }
 
-    /// Compares this member's history with the leader's before streaming, because PostgreSQL does not start on a
-    /// history that it cannot follow.
+    /// Compares this member's timeline history with the leader's, and rewinds this member if necessary. This must
+    /// happen before streaming, because PostgreSQL refuses to start if the two histories conflict.
     async fn join_timeline(&self) -> Result<Joined, Error> {
         let data_dir = &self.host.settings().data_dir;
         let both = |observed| async { tokio::join!(self.wait_for_end_of_wal(observed), self.reach_leader()) };
@@ -239,8 +239,8 @@ impl Member {
             );
             return Err(Error::permanent("NO_POSTGRES", why));
         }
-        // Skip the check of the system identifier in two cases. An incomplete directory was checked before its rebuild
-        // began. A directory without pg_control can only be replaced.
+        // Do not check the system identifier of an incomplete directory: it was checked before its rebuild began.
+        // Also skip a directory without pg_control, which must be replaced in any case.
         let has_control_file = self.host.settings().data_dir.join("global/pg_control").exists();
         let saved = self.store.get();
         if !self.host.installation().has_data() || !has_control_file || saved.data == Data::Incomplete {

@@ -14,7 +14,8 @@ use crate::replication::timeline::History;
 
 pub(in crate::replication) const LEFT_HISTORY: &str =
     "it was promoted by hand, or has otherwise left the primary's history";
-/// Used when the point of divergence is unknown. The standby may then have acknowledged any WAL.
+/// Used when the point of divergence is unknown. The value is the highest LSN, because there is then no known limit to
+/// the WAL that the standby has acknowledged.
 const UNKNOWN: u64 = u64::MAX;
 /// How long to wait for recovery to end. A promotion removes `standby.signal` a moment before recovery ends.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,8 +28,8 @@ const END_OF_RECOVERY: &str = "SELECT (greatest(pg_last_wal_receive_lsn(), pg_la
     WHERE NOT pg_is_in_recovery()";
 
 impl Member {
-    /// Returns an LSN if this member has diverged from the primary's history. The member has acknowledged no WAL after
-    /// that LSN.
+    /// If this member has diverged from the primary's history, returns the highest LSN that the member may have
+    /// acknowledged to the primary.
     pub(in crate::replication) fn left_history_at(&self) -> Option<u64> {
         match self.store.get().data {
             Data::Diverged(lsn) => Some(lsn),
@@ -54,7 +55,8 @@ impl Member {
         }
         self.host.postmaster().kill().await?;
         self.mark_diverged(end.flatten().unwrap_or(UNKNOWN)).await?;
-        // Write this file last: if the agent restarts meanwhile, the missing file shows that there was a promotion.
+        // Write `standby.signal` last. If the agent restarts before this point, the missing file still shows that
+        // there was a promotion.
         Ok(self.host.installation().write_standby_signal()?)
     }
 

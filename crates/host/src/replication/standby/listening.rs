@@ -79,7 +79,8 @@ impl<'a> Listening<'a> {
         };
         let silent = |_| Error::retry("SILENT", "PostgreSQL does not answer");
         let (is_paused, is_delayed) = timeout(QUERY_TIMEOUT, ask).await.map_err(silent)??;
-        // Check for paused or delayed replay directly: a newly started agent has not reported these faults yet.
+        // A paused or delayed replay makes the member unhealthy, but a newly started agent has not noticed that yet.
+        // So also use the result of the query above.
         let wanted = match may_stop {
             true if is_paused && follows => Listener::OffAndReplayHeld,
             true if refuses || (is_delayed && !is_held) => Listener::Off,
@@ -98,8 +99,9 @@ impl<'a> Listening<'a> {
         self.member.is_unhealthy() || (!follows && self.member.host.mode() == Mode::Closed)
     }
 
-    /// Whether a restart without a listener is safe. It is unsafe while there is no primary, since this member may be
-    /// promoted. It is also unsafe for a quorum member: commits would wait while it replays its WAL after the restart.
+    /// Whether it is safe to restart this standby without a listener. The restart is unsafe while there is no primary,
+    /// since this member may be promoted. It is also unsafe for a quorum member, because the primary's commits would
+    /// wait until the restarted standby has replayed its WAL.
     fn may_stop_listening(&self) -> bool {
         let saved = self.member.store.get();
         let topology = &saved.topology;

@@ -246,7 +246,8 @@ impl<'a> Supervisor<'a> {
             member.store.update(|saved| saved.data = Data::Intact).await?;
         }
         if probe.is_paused && self.runs_below_limits().await? {
-            // Replay pauses when the primary raises a limit. The next start uses the higher value.
+            // Replay pauses when the primary raises a limit, such as `max_connections`. The standby's next start uses
+            // the higher value.
             tracing::info!("restarting PostgreSQL, because its primary has higher limits");
             host.postmaster().shut_down().await?;
             return Ok(None);
@@ -330,9 +331,9 @@ impl<'a> Supervisor<'a> {
             // Drop any slots left from this member's time as the primary. They would retain WAL for ever.
             slots::maintain(&mut session, &[]).await?;
             let mut raised = host.tuning().limits_to_raise(&host.installation().control_file().await?);
-            // Ignore `max_wal_senders`, because the agent itself may have lowered it. The agent does so when the last
-            // change stream is removed from a group that an earlier release created. The primary keeps the higher
-            // value until its next restart.
+            // Report no error for `max_wal_senders`, because the agent itself may have lowered the setting. That
+            // happens in a group that an earlier release created, when its last change stream is removed. The primary
+            // keeps the higher value until its next restart.
             raised.retain(|limit| limit.name != "max_wal_senders");
             let errors = raised.iter().map(|limit| {
                 let why = format!(
@@ -373,9 +374,9 @@ impl<'a> Supervisor<'a> {
         let is_complete = match probe.received {
             Some(received) if received <= replayed => true,
             // The standby has received more WAL than it has replayed. Either the remaining WAL is an incomplete
-            // record, or the startup process has not read it yet. If that process is asleep after its retry interval
-            // has passed, it has read everything. A process that is frozen or waiting for a CPU does not count as
-            // asleep.
+            // record, or the startup process has not read it yet. That process looks for more WAL once per retry
+            // interval. So if a full interval has passed and the process is asleep again, it has read everything. A
+            // process that is frozen or waiting for a CPU does not count as asleep.
             Some(_) => probed_at > unchanged_since + RETRY_PASSED && probe.waiting.is_some_and(is_asleep),
             None => probe.waiting.is_some(),
         };

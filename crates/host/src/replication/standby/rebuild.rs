@@ -25,7 +25,7 @@ use crate::replication::topology::slot_name;
 
 const AUTO_CONF: &str = "postgresql.auto.conf";
 const REJECTED_AUTO_CONF: &str = "postgresql.auto.conf.rejected";
-/// The name under which the work folder keeps the last data directory that could not be rewound.
+/// If a data directory cannot be rewound, it is moved to this subfolder of the work folder when a clone replaces it.
 const KEPT: &str = "before-clone";
 /// The `application_name` of `pg_basebackup` and `pg_rewind`. It is not a valid member name, so the primary does not
 /// mistake these tools for a standby.
@@ -39,8 +39,8 @@ const EXIT_POLL: Duration = Duration::from_millis(20);
 struct Target(OsString);
 
 impl Member {
-    /// Refuses to replace this member's data while a database is damaged on the primary. This member may have the only
-    /// healthy copy.
+    /// Refuses to replace this member's data while a database is damaged on the primary, because this member may have
+    /// the only healthy copy.
     pub(super) fn check_may_replace(&self, data: Data, needed: &str) -> Result<(), Error> {
         if !self.topology().keep_data || !self.has_readable(data) {
             return Ok(());
@@ -102,7 +102,8 @@ impl Member {
         remove_folder(&replaced).await?;
         // Remove the primary's log files, which the audit collector would read as this member's.
         remove_folder(&clone.join("log")).await?;
-        // Check the data directory again. It may have changed during the clone, and must still be the agent's own.
+        // The data directory may have changed during the clone. Check again that it belongs to this agent before
+        // replacing it.
         self.host.installation().inspect_data_dir()?;
         let own_settings = self.set_own_files_aside()?;
         {

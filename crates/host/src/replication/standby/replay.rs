@@ -1,8 +1,8 @@
 //! Checks that a standby replays its WAL.
 //!
 //! An operator may pause or delay replay on purpose. While the standby follows a primary, the agent leaves the pause
-//! or delay in place, and only stops the standby from serving reads. A standby has no upstream during an election or
-//! while it rejoins its group. Both must wait for the replay to finish, so the agent then removes anything that blocks
+//! or delay in place, and only stops the standby from serving reads. But an election cannot finish, and a standby
+//! cannot rejoin its group, until the replay is complete. In those two cases the agent removes anything that blocks
 //! the replay.
 
 use std::time::Duration;

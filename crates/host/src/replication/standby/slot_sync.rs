@@ -19,9 +19,9 @@ use crate::replication::topology::Phase;
 const PERIOD: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns whether the settings allow slot sync, the names of the usable copies, whether any copy is still temporary,
-/// and the worker's pid. If `hot_standby_feedback` has its default value, it counts as on, because the agent will turn
-/// it on.
+/// Returns four columns: whether the settings allow slot sync, the names of the usable copies, whether any copy is
+/// still temporary, and the worker's pid. The query treats an unset `hot_standby_feedback` as on, because the agent
+/// will turn it on.
 const STATE: &str = "SELECT current_setting('wal_level') = 'logical' AND EXISTS (SELECT FROM pg_settings \
         WHERE name = 'hot_standby_feedback' AND (setting = 'on' OR source = 'default')), \
     coalesce(array_agg(slot_name::text) FILTER (WHERE NOT temporary AND invalidation_reason IS NULL), '{}'), \
@@ -85,8 +85,8 @@ impl<'a> SlotSync<'a> {
             sqlx::query_as(STATE).bind(PREFIX).fetch_one(&mut *session).await?;
         self.member.memory.lock().cannot_sync_slots = !can_sync;
         match worker {
-            // Terminate the worker. If it is waiting for a frozen primary, it does not reload its settings, and it
-            // would delay a promotion.
+            // Terminate the worker, because a reload may not stop it. A worker that is waiting for a frozen primary
+            // does not reload its settings, and would delay a promotion.
             Some(pid) if !follows => {
                 let end = sqlx::query("SELECT pg_terminate_backend($1)").bind(pid);
                 end.execute(session).await?;

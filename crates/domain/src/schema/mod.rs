@@ -65,8 +65,8 @@ pub struct Channel {
     /// sets this field. A push clears the field if the push adds or replaces a version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<u32>,
-    /// When a push last changed the repeatable files, or changed an option that takes effect when existing tenants are
-    /// migrated. The channel's first push does not set this field.
+    /// The time of the last push that changed the repeatable files, or an option that a migration applies to existing
+    /// tenants. The channel's first push does not set this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repeatables_changed: Option<Stamp>,
     /// Whether the channel's tenants may have large objects. This is never turned off, because backups that contain

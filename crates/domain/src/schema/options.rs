@@ -40,7 +40,7 @@ impl Channel {
         self.settings.options.as_deref()
     }
 
-    /// The options that take effect when an existing tenant is migrated, even if there is no migration file to run.
+    /// The options that every migration applies to an existing tenant, even if it has no file to run.
     pub(super) fn applied_options(&self) -> Options {
         Options {
             bootstrap: None,

@@ -113,7 +113,8 @@ pub fn push(state: &mut State, at: Stamp, actor: &str, order: &Push) -> Result<(
     Ok((Change::of(format!("{RESOURCE_PREFIX}{}", order.channel)), pushed))
 }
 
-/// For a trial, stores the result of the push as a channel with another name.
+/// Applies the push to a copy of the channel, and stores the copy as `name`. The copy is used to try the push on a
+/// scratch database.
 pub(crate) fn push_copy(state: &mut State, at: Stamp, order: &Push, name: &Name) -> Result<(), Refusal> {
     let mut after = state.clone();
     push(&mut after, at, "", order)?;
@@ -208,7 +209,7 @@ fn merge(state: &State, order: &Push) -> Result<(Channel, Pushed), Refusal> {
         large_objects: before.large_objects || order.large_objects,
         settings: before.settings.merge(state, &order.channel, &order.settings)?,
         earlier_files: before.earlier_files.clone(),
-        // Clear the limit if this push replaces all the versions above it, which were withheld from new tenants.
+        // The limit withholds the versions above it from new tenants. Clear it if this push replaces all of them.
         new_tenant_limit: before.new_tenant_limit.filter(|limit| (*limit as usize) < kept),
     };
     if kept > 0 && pushed.added > 0 && after.options().is_some_and(|options| options.hold_until_rollout) {
@@ -312,7 +313,8 @@ fn first_conflict(
         _ => "",
     };
     let out_of_order = match before.layout.as_str() {
-        // This tool's history table holds one number, so it cannot record that a lower version ran later.
+        // The history table of golang-migrate holds only one version number, so it cannot record versions that ran
+        // out of order.
         "golang-migrate" => "",
         _ => or(", or push with --allow-out-of-order"),
     };

@@ -111,8 +111,8 @@ pub(crate) fn check_agents(state: &State, tenant: &Tenant) -> Result<(), Refusal
     }
 }
 
-/// Returns the reason, if any, why a group cannot hold a database that has settings. This covers both the settings of
-/// a single database and the settings that come from `channel`.
+/// Returns the reason, if any, why a group cannot hold a database that has settings. The group must support both
+/// per-database settings and the options of `channel`.
 pub(crate) fn obstacle(state: &State, channel: &Name, group: &crate::group::Group) -> Option<String> {
     database_settings::obstacle(group).or_else(|| options::obstacle(state.schemas.get(channel)?, group))
 }

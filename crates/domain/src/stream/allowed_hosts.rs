@@ -1,7 +1,8 @@
 //! The list of hosts that webhooks and change streams may send to. This module also checks URLs against that list.
 //!
-//! URL parsers disagree on unusual input. So this parser accepts only plain forms, and callers connect to
-//! [`Destination::url`], which is rebuilt from the parsed parts.
+//! URL parsers disagree on unusual input, so a client library could connect to a different host than the one that was
+//! checked. To prevent that, this parser accepts only plain forms. Callers connect to [`Destination::url`], which is
+//! rebuilt from the parsed parts.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -12,7 +12,7 @@ use crate::machine::state::State;
 use crate::tenant::{Status, Tenant};
 use crate::values::Name;
 
-/// The tenant counts for one version of the state.
+/// The tenant counts at one revision of the registry's state.
 #[derive(Debug, Default)]
 pub struct TenantCounts {
     counted: OrdMap<TenantId, Arc<Tenant>>,

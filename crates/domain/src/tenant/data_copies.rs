@@ -8,7 +8,8 @@ use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// Lists each copy of the tenant's data, as a region and a description. If a backup store is mirrored to a second
-/// store, both stores are listed. Even if the mirror lacks the data so far, agents may be copying it there right now.
+/// store, both stores are listed. The mirror is listed even before it has the data, because agents may be copying the
+/// data there right now.
 pub fn of<'a>(state: &'a State, tenant: &'a Tenant) -> BTreeSet<(&'a Name, String)> {
     let mut copies = BTreeSet::new();
     let mut add_group = |name: &Name, what: &str| {

@@ -61,8 +61,8 @@ pub struct Limits {
 pub struct SetQuota {
     /// `None` removes the quota.
     pub quota: Option<Quota>,
-    /// The database's size as the leader knew it. The new quota is checked against this size. `None` skips that check,
-    /// either because the size is unknown or because the caller accepts any size.
+    /// The database's last size known to the Raft leader. The new quota is checked against this size. `None` skips
+    /// that check, either because the size is unknown or because the caller accepts any size.
     pub size_bytes: Option<u64>,
 }
 

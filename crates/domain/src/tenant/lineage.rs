@@ -30,7 +30,7 @@ pub struct Lineage {
     /// Tenants that a registry restore rebuilt from agents' records. Those records do not show how a tenant was
     /// created.
     untraced: BTreeSet<TenantId>,
-    /// Why the first audit records of some tenants were not read.
+    /// Set if the first audit records of some tenants were not read. The text gives the reason.
     pub incomplete: Option<String>,
 }
 
@@ -58,7 +58,7 @@ pub struct Family {
     pub imported: Vec<(String, Stamp)>,
     /// The existing tenants whose origin is unknown.
     pub untraced: Vec<String>,
-    /// Why copies, exports or streams may be missing.
+    /// Set if this family may lack some copies, exports or streams. The text gives the reason.
     pub incomplete: Option<String>,
 }
 
@@ -159,8 +159,8 @@ impl Lineage {
                     name: name_of(id, link.slug.as_ref().unwrap_or(&parent.name)),
                     is_earlier_id: false,
                     masked: parent.masked || link.masked,
-                    // A copy counts as live unless `cdc.copies` lists it. Release 0.1 did not fill that list, so all
-                    // copies that it made count as live.
+                    // `cdc.copies` lists the tenants that are still only clones. Release 0.1 did not fill that list,
+                    // so every copy made by that release counts as live.
                     gone_live: parent.gone_live || !state.cdc.copies.contains(id),
                     hidden: !sees(id),
                 });
@@ -267,9 +267,8 @@ fn destination_of(state: &State, stream: &crate::stream::cdc::Stream) -> Option<
     })
 }
 
-/// Records the sinks of streams that are about to be removed or edited. These sinks could not be found in the audit
-/// log later. A stream that is defined for a whole channel leaves no record in the audit chains of the channel's
-/// tenants.
+/// Records the sinks of streams that are about to be removed or edited. The audit log is not enough to find those
+/// sinks later, because a stream for a whole channel leaves no record in each tenant's audit chain.
 pub(crate) fn remember_sinks(state: &mut State, is_removed: impl Fn(&crate::stream::cdc::Stream) -> bool) {
     if state.cluster.version < version::RELEASE_0_3 {
         return;

@@ -121,8 +121,8 @@ pub fn lacks_repeatables(state: &State, tenant: &Tenant) -> bool {
     changed.is_some_and(|changed| changed >= tenant.created && applied != Some(changed))
 }
 
-/// Refuses a downgrade if a version that must be undone has no down script. The error suggests a restore that would
-/// reach the target version instead.
+/// Refuses a downgrade if a version that must be undone has no down script. The error then suggests restoring the
+/// tenant to the target version instead.
 pub(super) fn check_way_back(state: &State, tenant: &Tenant, target: u32) -> Result<(), Refusal> {
     let (name, slug) = (&tenant.schema.channel, &tenant.slug);
     let highest = highest(state, tenant);

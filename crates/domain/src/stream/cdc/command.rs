@@ -32,7 +32,8 @@ pub enum Order {
     Manage(Manage),
     Report(Report),
     Edit(Box<Edit>),
-    /// Removes the streams that have ended but did not send their last event in time.
+    /// An ended stream sends its sink a last event. This command removes the ended streams that failed to do so in
+    /// time.
     Expire,
 }
 
@@ -134,8 +135,8 @@ pub fn tenants_of<'a>(state: &'a State, source: &Source) -> Vec<&'a Tenant> {
         .collect()
 }
 
-/// The default region of a new sink. There is a default only if the source's tenants, taken together, allow exactly
-/// one region.
+/// The default region of a new sink. There is a default only if all of the source's tenants allow the same single
+/// region.
 pub fn default_region(state: &State, source: &Source) -> Result<Name, Refusal> {
     check_source(state, source)?;
     only_region(state, source)

@@ -120,7 +120,8 @@ pub(super) fn apply(state: &mut State, Edit { spec, base }: Edit) -> Result<Chan
     Ok(change)
 }
 
-/// Finds the definition to edit. Fails if `id` is one tenant's part of a channel's stream.
+/// Finds the definition to edit. A channel's definition has one stream for each tenant. Fails if `id` is such a
+/// stream, because only the whole definition can be edited.
 pub fn definition<'a>(state: &'a State, id: &StreamId) -> Result<&'a Definition, Refusal> {
     match (state.cdc.definitions.get(id), state.cdc.streams.get(id)) {
         (Some(definition), _) => Ok(definition),
@@ -164,8 +165,8 @@ fn check(state: &State, known: &Definition, spec: &Spec) -> Result<(), Refusal> 
     }
 }
 
-/// The streams whose agents must check a proposal. For a channel, a tenant is left out if its stream never ran or its
-/// agent has stopped reporting. Otherwise that tenant would block the edit for all other tenants.
+/// The streams whose agents must check a proposal. A channel has one stream for each tenant. A stream is left out if
+/// it never ran or if its agent has stopped reporting, so that it cannot block the edit for all other tenants.
 pub fn checkers<'a>(state: &'a State, id: &StreamId) -> Vec<&'a Stream> {
     let mut views = status::views(state, None);
     views.retain(|view| view.stream.definition == *id && view.is_ordered());

@@ -1,4 +1,4 @@
-//! Tracks streams that have ended because their tenant was deleted or left the channel. Such a stream is kept until
+//! Tracks change streams that ended because their tenant was deleted or left the channel. Such a stream is kept until
 //! its sink has received a last event, which announces that the stream has ended.
 
 use serde::{Deserialize, Serialize};

@@ -55,7 +55,7 @@ pub struct Cdc {
     pub definitions: OrdMap<StreamId, Arc<Definition>>,
     /// A stream that was defined for a single tenant has the same id as its definition.
     pub streams: OrdMap<StreamId, Stream>,
-    /// The last few streams that agents refused, oldest first. A caller that is waiting for a new stream to start
+    /// The last few streams refused by agents, oldest first. A caller that is waiting for a new stream to start
     /// finds the reason for the refusal here.
     pub refused: Vec<Refused>,
     /// The tenants that are clones. A clone gets no stream from its channel. An entry stays after its tenant is
@@ -138,6 +138,7 @@ pub struct Stream {
     pub paused: bool,
     /// Whether an agent has confirmed that the stream's tables can be streamed.
     pub accepted: bool,
+    /// Starts at 1, and increases whenever the stream must start over with a new snapshot of the tenant's rows.
     pub generation: u64,
     /// Why this generation began. Empty for the first generation.
     pub gap: String,
@@ -333,9 +334,8 @@ pub fn sinks_of<'a>(
     own.filter_map(|stream| Some((&stream.id, &state.cdc.definitions.get(&stream.definition)?.spec.sink)))
 }
 
-/// Whether a group has any stream whose `accepted` flag has the given value. A group switches to `wal_level = logical`
-/// only for an accepted stream. The switch needs a restart of PostgreSQL, and a stream that may still be refused must
-/// not cause a restart.
+/// Whether a group has any stream whose `accepted` flag has the given value. The flag matters because switching to
+/// `wal_level = logical` needs a restart of PostgreSQL. Only an accepted stream justifies that restart.
 pub fn has_streams(state: &State, group: &Name, accepted: bool) -> bool {
     let streams = state.cdc.streams.values().filter(|stream| stream.accepted == accepted);
     let mut tenants = streams.filter_map(|stream| state.tenants.get(&stream.tenant));
@@ -408,9 +408,9 @@ pub(crate) fn database_replaced(state: &mut State, tenant: &TenantId, has_moved:
 /// Pauses every stream after a registry restore, because an operator may have removed a stream after the registry's
 /// snapshot was taken.
 ///
-/// Also adds `revision_bump` to each stream's generation, to skip the generations that were used after the snapshot.
-/// The bump is meant to skip all revisions since the snapshot. Starting a generation uses at least one revision, so
-/// the same bump skips the generations too.
+/// A stream must not reuse a generation that began after that snapshot, so `revision_bump` is added to its generation.
+/// The restore adds the same amount to the registry's revision, to skip all revisions used since the snapshot. The
+/// amount is also enough for generations, because each new generation takes at least one revision.
 pub(crate) fn registry_restored(state: &mut State, revision_bump: u64) {
     let (cdc, tenants) = (&mut state.cdc, &state.tenants);
     cdc.remove_streams(|stream| !tenants.contains_key(&stream.tenant));

@@ -46,8 +46,8 @@ pub fn check_switchover(state: &State, group: &Group, target: &Name) -> Result<(
     }
 }
 
-/// The value of a setting on a member's running server, if the agent reported it. Agents report a setting only if it
-/// is set for the group, is overridden, or is waiting for a restart.
+/// The value of a setting on a member's running server, if the agent reported it. Agents report only the settings that
+/// are configured for the group, overridden locally, or waiting for a restart.
 pub(crate) fn running<'a>(member: &'a Member, setting: &str) -> Option<&'a str> {
     Some(&member.facts.config.as_ref()?.settings.get(setting)?.running)
 }
@@ -62,8 +62,8 @@ fn low_setting(group: &Group, member: &Member) -> Option<String> {
         .filter_map(|name| Some((name, running(member, name)?)))
         .find(|(name, value)| is_low(name, value))?;
     let status = member.facts.config.as_ref()?.settings.get(name)?;
-    // If ALTER SYSTEM overrides the setting, the agent's message explains how to undo that. The operator must do so
-    // before the restart.
+    // If ALTER SYSTEM overrides the setting, the agent's message explains how to remove the override. The operator
+    // must remove it before the restart.
     let first = match status.message.as_str() {
         "" => String::new(),
         message => format!("{message}, then "),

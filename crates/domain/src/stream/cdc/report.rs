@@ -40,13 +40,13 @@ pub struct Observed {
     pub waiting: String,
     /// The tables that are being sent again, and why.
     pub resending: String,
-    /// The last edit for which the sink has stored all affected tables.
+    /// The number of the last edit that the sink has caught up with, by storing all the affected tables.
     pub applied_edit: u64,
     /// The last proposed edit that the agent has checked.
     pub checked_proposal: u64,
     /// Why the agent refused `checked_proposal`. Empty if the check passed.
     pub proposal_error: String,
-    /// The sink has stored the stream's last event.
+    /// The stream has ended, and the sink has stored the final event that announces this.
     pub ended: bool,
 }
 
@@ -81,7 +81,7 @@ pub enum News {
         proposal: u64,
         error: String,
     },
-    /// The sink has stored the last event.
+    /// The sink has stored the stream's final event.
     Ended,
 }
 
@@ -98,8 +98,8 @@ pub fn run_by<'a>(state: &'a State, agent: &Name, id: &StreamId) -> Option<&'a S
     state.is_primary(group, agent).then_some(stream)
 }
 
-/// Returns a report to commit if any update is urgent. The report also includes the new positions that could still
-/// wait. This restarts the `POSITION_EVERY_MS` interval for those streams together, so they can share the next commit.
+/// Returns a report to commit if any update is urgent. The report then includes every new position, urgent or not. The
+/// streams' `POSITION_EVERY_MS` intervals therefore restart together, and one commit can cover them all next time.
 pub fn plan(state: &State, agent: &Name, observed: &Observations, now: Stamp) -> Option<Report> {
     let (mut updates, mut is_due) = (Vec::new(), false);
     let mut examined = BTreeSet::new();
@@ -158,8 +158,8 @@ fn news_of_edits<'a>(
         all.push(News::Applied(seen.applied_edit));
     }
     let proposal = edits.pending();
-    // A proposal can become fully checked without a new report. This happens when the last unchecked tenant leaves,
-    // or its agent stops reporting. In that case, commit an earlier check again so that the proposal takes effect.
+    // A proposal takes effect only when a check is committed. But the last missing check can also become unnecessary,
+    // because its tenant leaves or its agent stops reporting. In that case, commit an earlier check again.
     let mut is_complete =
         || examined.insert(&stream.definition) && edit::is_checked(state, &stream.definition);
     if proposal != 0 && seen.checked_proposal == proposal && (stream.checked != proposal || is_complete()) {

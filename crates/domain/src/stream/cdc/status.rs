@@ -33,10 +33,10 @@ pub enum Phase {
 pub enum Hold {
     /// The stream is paused. The agent keeps the stream's replication slot.
     Paused(String),
-    /// The tenant's database is being created or removed. The stream is left out of the agent's orders.
+    /// The tenant's database is being created or removed. The registry does not send the stream to the agent.
     NoDatabase,
-    /// The stream violates a rule. The stream is left out of the agent's orders, so the agent drops the replication
-    /// slot.
+    /// The stream is not allowed to run, for example because of its sink's region. The registry does not send the
+    /// stream to the agent, so the agent drops the replication slot.
     Stopped(String),
 }
 
@@ -216,13 +216,13 @@ pub(crate) fn obstacle(state: &State, tenant: &Tenant, group: &Group) -> Option<
 }
 
 impl View<'_> {
-    /// Whether this stream is included in the orders that are sent to the primary's agent.
+    /// Whether the registry includes this stream in the list that it sends to the primary's agent.
     pub fn is_ordered(&self) -> bool {
         matches!(self.hold, None | Some(Hold::Paused(_)))
     }
 
-    /// Whether the stream should be sending but is not. A paused stream never counts as down. If a stream is stopped
-    /// on purpose, an operator can therefore pause it so that it is no longer reported as down.
+    /// Whether the stream should be sending but is not. A stream that a user has paused never counts as down, whatever
+    /// its phase. An operator can therefore silence the reports about a stopped stream by pausing it.
     pub fn is_down(&self, status: &Status<'_>) -> bool {
         (status.phase > Phase::Paused || status.is_waiting())
             && !self.stream.paused

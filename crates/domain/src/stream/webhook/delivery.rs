@@ -133,8 +133,8 @@ impl Delivery {
             }
             Outcome::Unavailable { error, retry_after_ms } => {
                 let pause_ms = backoff_ms(self.outages, OUTAGE_PAUSE_MAX_MS);
-                // If this is the first failure of an outage, the event itself may have caused the outage. So count
-                // the failure as a rejection too. That delays the event's retry, and other subjects go first.
+                // On the first failure of an outage, the endpoint may be failing only for this event. Count the
+                // failure as a rejection too. That delays the event's retry, so other subjects go first.
                 let retry = match self.outages {
                     0 => (rejections + 1, due),
                     _ => (rejections, now),
@@ -168,8 +168,8 @@ impl Delivery {
     }
 
     /// Counts the events that were dropped from the log before they were delivered. The count is approximate, because
-    /// those events can no longer be read. So the count includes events that the webhook did not want, and includes
-    /// only one event for each blocked subject.
+    /// those events can no longer be read. It includes events that the webhook did not want. For each blocked subject,
+    /// it includes only one event.
     fn count_missed(&mut self, log: &EventLog) {
         let (dropped, progress) = (log.dropped(), &mut self.progress);
         progress.missed += dropped.saturating_sub(progress.scanned);

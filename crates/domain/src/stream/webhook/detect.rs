@@ -113,8 +113,8 @@ fn of_tenant(found: &mut Found, before: &State, state: &State, old: &Tenant, new
         (tenant::Status::Suspended, tenant::Status::Active) => found.push((EventType::TenantResumed, data())),
         _ => {}
     }
-    // Only a move is reported here. A recovery changes the tenant's group too, but it does so at the start, and the
-    // recovery may still be undone after that. So `of_operation` reports a recovery once it has finished.
+    // Only a move is reported here. A recovery also changes the tenant's group, but at its start, when it may still
+    // be undone. `of_operation` reports a recovery once it has finished.
     if old.placement.group != new.placement.group && is_held_by(before, old, Kind::Move) && new.has_database()
     {
         let moved = Data {

@@ -153,8 +153,8 @@ impl Webhook {
         self.spec.types.is_empty() || self.spec.types.contains(&event_type)
     }
 
-    /// Returns the webhook's creator, or an error if the creator's access has expired or been revoked. This ensures
-    /// that a webhook created with a stolen credential stops when that credential is revoked.
+    /// Returns the webhook's creator, or an error if the creator's access has expired or been revoked. If a stolen
+    /// credential was used to create the webhook, revoking that credential therefore stops the webhook.
     pub fn principal<'a>(&self, state: &'a State, now: Stamp) -> Result<&'a Principal, String> {
         let is_token = state.identities.tokens.contains_key(&self.creator);
         let has_expired = is_token && token::active(state, &self.creator, now).is_none();

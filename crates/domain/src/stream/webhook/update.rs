@@ -41,8 +41,8 @@ pub struct Update {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rotation {
-    /// The revision of the request that rotated the secret. The new secret is returned again only if that same request
-    /// is retried.
+    /// The revision of the request that rotated the secret. It identifies retries of that request. No other request
+    /// gets the new secret in its response.
     pub revision: Revision,
     pub former_secret: Sealed,
     pub overlap_end: Stamp,
@@ -64,9 +64,9 @@ impl Update {
 
     pub(super) fn apply(mut self, state: &mut State, at: Stamp, actor: &str) -> Result<(), Refusal> {
         let mut hook = owned(state, actor, &self.name)?.clone();
-        // To change the URL of another principal's webhook, the actor must take the webhook over. Otherwise an admin
-        // could redirect events that only the creator may see. The actor must ask for the take-over explicitly:
-        // afterwards the webhook sends every event that the actor may see, and the actor may not intend that.
+        // A webhook sends the events that its creator is allowed to see. To change the URL of another principal's
+        // webhook, the actor must therefore become its creator. Otherwise an admin could redirect events that are
+        // hidden from that admin. The take-over must be explicit, because it can change which events are sent.
         if self.url.is_some() && hook.creator != actor && !self.take_over {
             let why = format!(
                 "webhook {} gets the events that {} may see; to change its URL add --take-over, and it gets those that you may see",

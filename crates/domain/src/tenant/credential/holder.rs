@@ -144,9 +144,8 @@ pub fn settled(state: &State, tenant: &TenantId, version: u64) -> bool {
     behind(state, tenant, version).next().is_none()
 }
 
-/// Whether a credential may have unrecorded holders. That is the case if the credential was published before the
-/// registry was restored, because the restored registry does not know which clients read the password after the
-/// backup.
+/// Whether a credential may have unrecorded holders. A restored registry does not know which clients read a password
+/// after its backup was taken. So the result is true for any credential that was published before the restore.
 pub(crate) fn may_be_unknown(state: &State, published: Stamp) -> bool {
     state.cluster.holders_since.is_some_and(|since| published <= since)
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! rotation: prepare_login (inactive login) ─► publish_credential ─► drain_clients ─► retire_login (former login)
-//! holders:  a read ─► [oldest ..= newest] ─► acknowledged (nothing older is held) ─► nothing held: forgotten
+//! a client: reads the password ─► is recorded as its holder ─► confirms that it no longer uses it ─► is forgotten
 //! ```
 
 mod holder;

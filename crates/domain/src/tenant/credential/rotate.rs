@@ -20,8 +20,8 @@ use crate::tenant::{Status, Tenant};
 
 /// The allowed lengths of the grace period in which clients may still use the former password.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 86_400_000;
-/// The timeout of the step `drain_clients` is set to this value if the step stopped waiting for clients because the
-/// password leaked. The value is outside [`GRACE_MS`], so it cannot be mistaken for a real grace period.
+/// If a password leak cuts the step `drain_clients` short, the step's timeout is set to this value as a marker. The
+/// value is outside [`GRACE_MS`], so it cannot be mistaken for a real grace period.
 const NO_GRACE_MS: u64 = 0;
 /// The step `drain_clients` reports which clients still hold an old password. It names at most this many.
 const NAMED_MAX: usize = 8;
@@ -43,7 +43,7 @@ pub struct Rotate {
 
 /// Opens the operation. If the password has leaked and a rotation is already open, speeds up that rotation instead.
 ///
-/// Refuses unless the new password was generated for the next credential version. The versions can differ when two
+/// Refuses unless the new password was generated for the next credential version. This check can fail when two
 /// rotations are requested at once.
 pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Result<Change, Refusal> {
     if order.leaked || order.turn.priority == Priority::Urgent {
@@ -71,8 +71,8 @@ pub fn rotate(state: &mut State, at: Stamp, actor: &str, order: Rotate) -> Resul
     if operation::is_free(state, tenant, order.turn)? {
         state.edit_tenant(&order.tenant, at, |tenant| hold(tenant, &order.operation, wanted.as_ref()))?;
     } else if let Some(before) = unpublished(state, &order.tenant) {
-        // The earlier rotation has a password for the same version, and will publish that password first. The new
-        // rotation could then never publish its own.
+        // Both rotations have a password for the same version. The earlier rotation will publish that version first,
+        // so the new rotation could never succeed.
         return Err(Refusal::OperationInProgress { tenant: order.tenant, operation: before });
     }
     let opening = NewOperation {
@@ -170,9 +170,9 @@ fn hasten(state: &mut State, at: Stamp, tenant: &TenantId) -> Result<Option<Chan
     Ok(Some(operation::store(state, at, operation)))
 }
 
-/// Ends a stuck rotation, which would otherwise keep a leaked password valid. The caller then opens a new rotation,
-/// which locks the tenant before any other operation can. The new rotation's first step resets the login that the
-/// stuck rotation left usable.
+/// Ends a stuck rotation, which would otherwise keep a leaked password valid. The caller immediately opens a new
+/// rotation, so no other operation can lock the tenant in between. The stuck rotation may have left the inactive login
+/// usable, but the new rotation's first step resets that login.
 fn give_up_stuck(state: &mut State, at: Stamp, order: &Rotate) -> Result<(), Refusal> {
     let is_stuck = |o: &&Operation| o.kind == Kind::Rotate && o.status == operation::Status::Stuck;
     let Some(mut stuck) = state.holder(&order.tenant).filter(is_stuck).cloned() else {
@@ -226,7 +226,7 @@ pub fn is_leaked(operation: &Operation) -> bool {
     operation.kind == Kind::Rotate && !operation.steps.iter().any(waits)
 }
 
-/// The lines that the step `drain_clients` records as its proof. They show whether the grace period ran out, and which
+/// The lines that the step `drain_clients` records in `proof`. They show whether the grace period ran out, and which
 /// clients still held an old password at that time.
 pub(crate) fn drained(state: &State, operation: &Operation, grace_ms: u64) -> Vec<String> {
     let Ok(tenant) = state.tenant(&operation.tenant) else {

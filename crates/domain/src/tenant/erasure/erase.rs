@@ -40,11 +40,11 @@ pub struct Erasure {
     pub groups: BTreeMap<Name, Option<Stamp>>,
     /// The stores that may hold the tenant's data, and when each store was first verified to hold none of that data.
     pub stores: BTreeMap<Name, Option<Stamp>>,
-    /// The ids of the root keys that may have encrypted the tenant's keys, and of the WAL keys that may have encrypted
-    /// its rows.
+    /// The ids of the cluster's keys that may protect the tenant's data. Root keys encrypt the tenant's own keys, and
+    /// WAL keys encrypt the WAL archives that hold its rows.
     pub root_keys: BTreeSet<String>,
-    /// The keys that can decrypt a key ring that contains one of `root_keys`. Each is either a key provider's key or a
-    /// recovery key. These keys matter even after the ring has changed, because a copy of the old ring may exist.
+    /// The `root_keys` are stored in encrypted key rings. This field lists the keys that can decrypt those rings: key
+    /// providers' keys and recovery keys. They matter even after a ring was replaced, because a copy of it may exist.
     pub providers: BTreeSet<String>,
 }
 
@@ -172,8 +172,8 @@ pub(crate) fn note_providers(state: &mut State) {
     }
 }
 
-/// Whether a store is known to hold backups or their keys. If the folder of such a store is empty, the store is not
-/// mounted.
+/// Whether a store is known to hold backups or their keys. If an agent finds such a store's folder empty, it concludes
+/// that the store is not mounted.
 pub fn has_backups(state: &State, store: &Name) -> bool {
     let mut backups = state.backups.values().flat_map(|catalog| &catalog.backups);
     state.store_copies.get(store).is_some_and(|copy| copy.is_started)
@@ -316,9 +316,9 @@ fn refusal(state: &State, tenant: &TenantId, next: String) -> Refusal {
     Refusal::WrongState { tenant: confirmation(state, tenant), state: "deleted".to_owned(), next }
 }
 
-/// Plans one step for each unfenced group that has held the tenant, and for each group that must erase a store. The
-/// stores hold the tenant's backup key, so the steps that erase stores come first. Then an outage of one of the other
-/// groups does not delay the deletion of that key.
+/// Plans one step for each unfenced group that has held the tenant, and for each group that must erase the tenant from
+/// a store. The steps for stores come first, because the stores hold the tenant's backup key. An outage of a group
+/// with a later step then cannot delay the deletion of that key.
 fn assign_steps(
     state: &State,
     tenant: &TenantId,

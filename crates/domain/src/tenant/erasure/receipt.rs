@@ -140,8 +140,8 @@ fn has_come_back(state: &State, erasure: &Erasure, group: &Name) -> bool {
     })
 }
 
-/// The message for data that is not erased yet. It includes the operation's id only after the operation has ended. An
-/// open operation may belong to a dry run, and such an operation is never stored.
+/// The message for data that is not erased yet. While the operation is open, the message omits its id. This may be a
+/// dry run, in which case the operation is never stored and the id would refer to nothing.
 fn unfinished(state: &State, erasure: &Erasure) -> String {
     match state.open.contains(&erasure.operation) {
         true => "not erased yet".to_owned(),
@@ -356,8 +356,8 @@ fn registry_backups(erasure: &Erasure, keep_ms: Option<u64>, now: Stamp) -> Entr
     entry("registry backups", fate, format!("{what}; {why}; {others}"))
 }
 
-/// The entries for saved copies of the tenant's keys. Such a copy can still be decrypted with the cluster's keys from
-/// the time when the copy was saved.
+/// The entries for saved copies of the tenant's keys. Each copy is encrypted with the cluster keys that were in use
+/// when it was saved, and those keys may still exist.
 fn keys(state: &State, erasure: &Erasure) -> [Entry; 2] {
     let in_use = erase::root_keys(state);
     let left: Vec<&str> = erasure.root_keys.intersection(&in_use).map(String::as_str).collect();

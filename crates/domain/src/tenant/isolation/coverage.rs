@@ -1,5 +1,5 @@
-//! Records what one round of the isolation check examined. A round can close a finding only if it checked for that
-//! finding.
+//! Records what one round of the isolation check examined. A finding can be closed only by a round that looked for the
+//! violation and did not find it.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use crate::ids::TenantId;
 /// What one round of checks covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCoverage {
-    /// The agent's report omits some findings, and does not show which rules and tenants the omitted findings concern.
+    /// The agent's report was cut short. The omitted findings could be about any rule and any tenant.
     pub truncated: bool,
-    /// Tenants that an operation's step was changing during the round. The round may have seen a partial change.
+    /// Tenants that were being changed by an operation during the round. The round may have seen a partial change.
     pub half_done: BTreeSet<TenantId>,
     /// The tenants whose database the round connected to and checked.
     pub inside: BTreeSet<TenantId>,

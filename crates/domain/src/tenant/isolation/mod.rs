@@ -80,7 +80,7 @@ impl ObservedFinding {
         FindingId::from_random(u64::from_be_bytes(first))
     }
 
-    /// A placeholder for further findings with this rule and tenant, which the report does not list individually.
+    /// Creates a placeholder finding. A report uses it in place of further findings that have this rule and tenant.
     pub fn more(rule: Rule, tenant: Option<TenantId>) -> ObservedFinding {
         let of = tenant.as_ref().map(|tenant| format!(", of {tenant}"));
         ObservedFinding {

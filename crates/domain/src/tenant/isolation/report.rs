@@ -170,9 +170,9 @@ fn is_known_again(state: &State, agent: &Name, found: &ObservedFinding) -> bool 
         })
 }
 
-/// Whether a finding names a replaced database that the registry still keeps on the agent's group. A move leaves such
-/// a database on the old group, and the database stays there even after its tenant is deleted. The agent cannot
-/// distinguish that database from an orphan.
+/// Whether a reported orphan is really a replaced database that the registry keeps on purpose. A move leaves such a
+/// database on the old group, where it stays even after its tenant is deleted. The agent cannot distinguish that
+/// database from an orphan.
 fn is_kept(state: &State, agent: &Name, found: &ObservedFinding) -> bool {
     let name = found.subject.strip_prefix(ORPHANED_DATABASE);
     let catalog = found.tenant.as_ref().and_then(|id| state.backups.get(id));

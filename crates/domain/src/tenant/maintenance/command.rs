@@ -61,7 +61,7 @@ pub struct Begin {
     pub operation: OperationId,
 }
 
-/// The controller's command that records the result of a tenant's check.
+/// The controller's command to record the result of a tenant's integrity check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EndCheck {

@@ -92,8 +92,8 @@ fn key_ages(state: &State, founded: Option<Stamp>, now: Stamp) -> Vec<Observatio
     ];
     let one = |(kind, what, limit_ms): (Kind, &str, u64)| {
         let current = state.keys.ring.as_ref().and_then(|ring| ring.current(kind));
-        // The cluster's first key has no creation time. For a kind of key that was never rotated, use the time at which
-        // the cluster was created.
+        // If this kind of key was never rotated, the cluster's first key is still in use. That key has no creation
+        // time, so use the cluster's creation time.
         let rotated = current.filter(|key| key.generation > 0).map(|key| key.created);
         match rotated.or(founded) {
             Some(since) => age(what, since, limit_ms, now),

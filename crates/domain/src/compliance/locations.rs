@@ -44,8 +44,8 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
             false => format!("of copy {}", one.name),
         };
         for mut place in besides_database(state, &one.id) {
-            // All tenants of a group share its WAL archive. The archive gets no owner here, so that it is listed only
-            // once.
+            // All tenants of a group share its WAL archive. Do not prefix an archive's detail with `owner`, so that
+            // the check below recognizes duplicates.
             if place.kind != ARCHIVE {
                 place.detail = format!("{owner}: {}", place.detail);
             }
@@ -78,7 +78,8 @@ pub(super) fn of(state: &State, tenant: &Tenant, family: &Family, now: Stamp) ->
     all
 }
 
-/// The locations of a tenant's replaced databases, backups, WAL and sinks. This also works for a deleted tenant.
+/// The locations of a tenant's data other than its live database: replaced databases, backups, WAL archives and the
+/// sinks of change streams. This also works for a deleted tenant.
 fn besides_database(state: &State, tenant: &TenantId) -> Vec<Location> {
     let mut all = Vec::new();
     for kept in state.backups.get(tenant).iter().flat_map(|catalog| &catalog.kept) {

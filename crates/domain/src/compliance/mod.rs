@@ -61,7 +61,7 @@ fn age(what: &str, since: Stamp, limit_ms: u64, now: Stamp) -> Observation {
     passed_if(age_ms <= limit_ms, evidence)
 }
 
-/// The maximum age of something that is renewed every `every_ms`. The limit allows the renewal to be up to a day late.
+/// The maximum age of a key or password that is rotated every `every_ms`. The rotation may be up to a day late.
 fn limit_of(every_ms: u64) -> u64 {
     match every_ms {
         0 => AGE_MAX_MS,

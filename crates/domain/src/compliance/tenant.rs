@@ -88,8 +88,8 @@ fn findings<'a>(state: &'a State, tenant: &'a Tenant) -> impl Iterator<Item = &'
 }
 
 fn failure(finding: &Finding) -> Observation {
-    // The subject of a server-wide finding may name another tenant, which this tenant's report must not reveal. Show
-    // only the server's name.
+    // The subject of a server-wide finding may name another tenant. This report must not reveal other tenants, so
+    // show only the server's name.
     let subject = match finding.tenant {
         Some(_) => stored_text::finding_subject(&finding.subject),
         None => format!("on server {}", finding.agent),
@@ -206,7 +206,7 @@ fn drill(state: &State, tenant: &Tenant, now: Stamp) -> Observation {
         0 => AGE_MAX_MS,
         every_ms => AGE_MAX_MS.min(2 * every_ms),
     };
-    // `age` completes the sentence: "It is 3 days old, and the limit is ...".
+    // The full text reads: "the last drill passed. It is 3 days old, and the limit is ...".
     age("the last drill passed. It", drill.at, limit_ms, now)
 }
 

@@ -28,8 +28,9 @@ pub struct TenantAdmission<'a> {
     pub changing: bool,
 }
 
-/// The tenants that have HBA rules on a group. The list treats an operation's running step as already done. Otherwise
-/// an agent could undo that step's work when it renders its rules from this list.
+/// The tenants that have HBA rules on a group. If a running step of an operation is changing a tenant's rules, the
+/// list already shows the result of that step. Otherwise an agent could undo the step's change when it renders its
+/// rules from this list.
 pub fn tenants<'a>(state: &'a State, group: &Name) -> impl Iterator<Item = TenantAdmission<'a>> + use<'a> {
     let placed = state.placed.get(group).into_iter().flatten();
     let group = group.clone();

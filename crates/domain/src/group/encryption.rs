@@ -207,7 +207,8 @@ pub fn violation(state: &State, group: &Group) -> Option<String> {
     gap(state, group)
 }
 
-/// Whether the other members must refuse this standby, so that it gets no copy of the data.
+/// Whether the other members must refuse connections from this new standby. They must while the group requires
+/// encryption and the standby is not known to be encrypted, so that no data is copied to its disks.
 pub fn is_held_back(state: &State, group: &Group, member: &Name) -> bool {
     state.encryption.unproven.contains(member) && is_required_of(state, group)
 }
@@ -225,8 +226,8 @@ pub(crate) fn joined(state: &mut State, agent: &Name, is_new_standby: bool) {
     };
 }
 
-/// Admits each new standby that is encrypted, or whose group does not require encryption. An admitted standby is never
-/// held back again. It already has the data, so cutting it off would protect nothing.
+/// Lets each new standby start replicating if it is encrypted, or if its group does not require encryption. This is
+/// never reversed: the standby then has the data, so disconnecting it would protect nothing.
 pub(crate) fn admit_standbys(state: &mut State) {
     for name in state.encryption.unproven.clone() {
         let must_wait = state.group_of_agent(&name).is_some_and(|group| {

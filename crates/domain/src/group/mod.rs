@@ -37,7 +37,7 @@ use crate::schema::Support;
 use crate::tenant::Class;
 use crate::values::Name;
 
-/// A jurisdiction.
+/// A region: a legal jurisdiction in which tenants' data may be stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Region {
@@ -97,7 +97,8 @@ pub struct Facts {
     /// The schema channels whose folders on this member are invalid, each with its error. Not serialized while empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unusable_channels: BTreeMap<Name, String>,
-    /// `None` for an agent that cannot fetch pushed schemas and does not list its folders.
+    /// The agent's support for schemas. `None` for an older agent, which can neither fetch pushed schemas nor list its
+    /// schema folders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<Support>,
     /// `None` for an agent that cannot apply its group's settings.
@@ -174,7 +175,8 @@ impl Group {
         self.members.iter().filter(|m| m.name != self.primary)
     }
 
-    /// One member for each PostgreSQL server, the primary first. A spare agent has no server of its own.
+    /// One member for each PostgreSQL server, starting with the primary. All agents of an external group share one
+    /// server, so only the acting agent is returned for such a group.
     pub fn servers<'a>(&'a self, state: &State) -> impl Iterator<Item = &'a Member> + use<'a> {
         let has_standbys = !state.is_external(&self.name);
         let standbys = self.standbys().filter(move |_| has_standbys);
@@ -315,7 +317,7 @@ pub fn report(state: &mut State, at: Stamp, order: ReportMember) -> Result<Chang
     Ok(change)
 }
 
-/// Fences a group. Its epoch is raised, so that agents reject older orders.
+/// Fences a group. Also raises the group's epoch, so that agents reject steps that were issued before the fence.
 pub fn fence(state: &mut State, name: &Name) -> Result<Change, Refusal> {
     edit(state, name, |group| {
         if group.fenced {

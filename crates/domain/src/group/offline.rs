@@ -85,9 +85,9 @@ pub fn limits_of<'a>(state: &'a State, principal: &str) -> Vec<(&'a Name, u64)> 
     sites.map(|(group, site)| (group, site.limit_ms)).collect()
 }
 
-/// The extra lifetime of a principal's certificates, which is twice the `limit_ms` of the principal's site. A
-/// certificate is renewed halfway through its lifetime. It therefore stays valid for a full `limit_ms`, even if the
-/// site is cut off just before a renewal.
+/// The time that is added to the lifetime of a principal's certificates: twice the `limit_ms` of the principal's site.
+/// A certificate is renewed halfway through its lifetime, so at least `limit_ms` always remains. The certificate thus
+/// lasts long enough even if the site is cut off just before a renewal.
 pub fn extra_lifetime_ms(state: &State, principal: &str) -> u64 {
     let limits = limits_of(state, principal).into_iter();
     2 * limits.map(|(_, limit_ms)| limit_ms).max().unwrap_or(0)

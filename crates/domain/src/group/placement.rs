@@ -191,8 +191,8 @@ fn schema_gap<'a>(facts: &'a Facts, is_pushed: bool, channel: &Name, target: u32
 }
 
 impl SchemaGap<'_> {
-    /// Ranks the gap: a lower rank means that the agent is closer to being able to apply the schema. When no group
-    /// fits, the refusal describes the agent with the lowest rank.
+    /// Ranks how far the agent is from being able to apply the schema; lower is closer. If no group's agent can apply
+    /// the schema, the refusal describes the closest agent.
     fn rank(&self) -> u8 {
         match self {
             SchemaGap::CannotFetch | SchemaGap::UnusableFolder(_) => 0,
@@ -242,7 +242,8 @@ pub enum PlacementObstacle {
     Dedicated,
     /// The tenant needs a dedicated group, and this group already has tenants.
     NotEmpty,
-    /// The group's server is about to be replaced by the restored server of a lost group.
+    /// The group is the target of a whole-server restore: its server will be replaced by a lost group's restored
+    /// server.
     Reserved,
 }
 

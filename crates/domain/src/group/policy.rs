@@ -20,8 +20,8 @@ pub const NEVER: u8 = 0;
 pub const PRIORITY_DEFAULT: u8 = 50;
 /// The highest priority.
 pub const PRIORITY_MAX: u8 = 100;
-/// The allowed thresholds for slow statements. There is a minimum because agents find slow statements by sampling, and
-/// sampling misses most statements that are shorter than this minimum.
+/// The allowed thresholds for slow statements. Agents find slow statements by sampling, which would miss most
+/// statements shorter than the minimum.
 pub const SLOW_STATEMENT_MS: RangeInclusive<u32> = 100..=3_600_000;
 
 /// When PostgreSQL may be restarted automatically.
@@ -159,7 +159,8 @@ impl Group {
         zones.len() > 1
     }
 
-    /// Narrows a quorum with two filters. A filter is skipped if it would leave no standby.
+    /// Narrows down the standbys that acknowledge the primary's commits (the quorum), using two filters. A filter is
+    /// skipped if it would leave no standby.
     ///
     /// The first filter keeps the standbys that may be promoted, because a commit that reached only unpromotable
     /// standbys would block a failover. The second keeps the standbys outside the primary's zone, so that commits

@@ -43,7 +43,7 @@ impl Opening {
         self.revisions().max()
     }
 
-    /// Whether confirming this revision would let a tenant resolve.
+    /// Whether confirming this revision would end the wait of at least one tenant.
     pub fn is_advanced_by(&self, confirmed: Revision) -> bool {
         self.revisions().any(|revision| revision <= confirmed)
     }
@@ -88,7 +88,7 @@ pub fn confirm(state: &mut State, at: Stamp, order: Confirm) -> Result<Change, R
     if !opening.is_advanced_by(order.revision) {
         return Ok(Change::none());
     }
-    // Raise the revision of the group or tenant. That is how watches and caches detect that a tenant resolves again.
+    // Raise the revision of the group or tenant, so that watches and caches notice that clients can connect again.
     if opening.group.take_if(|revision| *revision <= order.revision).is_some() {
         group.modified = state.revision.next();
         state.groups.insert(name.clone(), group);

@@ -70,9 +70,9 @@ fn first<'a>(names: impl Iterator<Item = &'a Name>) -> Vec<Name> {
 
 /// Whether a member's last report can be shown as current.
 ///
-/// The answer normally depends on whether State records the member as silent. Tenant placement uses the same record,
-/// so the displayed status agrees with placement. The heartbeat's age matters only when a silence cannot be committed,
-/// either because there is no leader or because the cluster version is below 11.
+/// The report is not current if `State` records the member as silent. Tenant placement uses the same record, so the
+/// displayed status agrees with placement. As a fallback, this also checks the heartbeat's age, because a silence
+/// cannot be committed while there is no leader or the cluster version is below 11.
 pub fn is_current(state: &State, liveness: &AgentLiveness, member: &Name, now: Stamp) -> bool {
     let heartbeat = liveness.agents.get(member);
     !state.is_silent(member)

@@ -40,7 +40,8 @@ pub struct Applied {
     pub retired: Vec<Operation>,
 }
 
-/// Applies one committed entry. A refusal changes nothing but the clock and the table of saved results.
+/// Applies one committed entry. A refused entry changes only the clock and `State::requests`, which saves results so
+/// that a retried request gets the same result.
 pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     let at = entry.stamp.max(state.clock);
     state.clock = at;
@@ -69,7 +70,8 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
         Ok((_, _, given)) => answer(state.revision, Ok(given)),
         Err(refusal) => answer(state.revision, Err(refusal)),
     };
-    // Do not save a `QueueFull` refusal. A full queue is temporary, but retries would get the saved refusal for a day.
+    // Do not save a `QueueFull` refusal. Retries would get the saved refusal for a day, even after the queue has
+    // drained.
     let passes = matches!(applied.outcome, Err(Refusal::QueueFull { .. }));
     if let Some(key) = entry.request.as_ref().filter(|_| !passes) {
         let remembered = SavedResult {
@@ -126,9 +128,10 @@ fn depends_on_policies(state: &State, actor: &Actor) -> bool {
 
 /// Applies a command atomically.
 ///
-/// Most commands run on a clone of the state, and the clone replaces the state on success. Cloning is cheap, but each
-/// part of the clone must be copied when it is modified. To avoid most of that copying, some commands run directly on
-/// the state ("in place"). That is safe only for a command that makes all of its checks before it changes anything.
+/// Most commands run on a clone of the state, and the clone replaces the state on success. The state's maps are
+/// copy-on-write, so cloning is cheap, but modifying the clone copies data. To avoid most of that copying, some
+/// commands run directly on the state ("in place"). That is safe only for a command that makes all of its checks
+/// before it changes anything.
 fn carry_out(state: &mut State, at: Stamp, entry: &Entry) -> Result<(Baseline, Change, Answer), Refusal> {
     let (command, actor, reason) = (entry.command.clone(), entry.actor.name(), &entry.seed.reason);
     if let Some(subject) = checks_first(&command) {
@@ -161,8 +164,8 @@ struct Baseline {
     /// The tenants that the change may affect, with their previous resolutions.
     resolved: Vec<(TenantId, Option<Resolution>)>,
     has_new_nodes: bool,
-    /// Whether the change may have affected other operations. This is possible if the queue was not empty, or if a
-    /// tenant's lock passed to another operation.
+    /// Whether the change may have started or ended other operations as a side effect. This is possible if operations
+    /// were queued, or if a tenant's lock passed from one operation to another.
     touches_others: bool,
 }
 

@@ -49,7 +49,8 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Setting {
     pub value: String,
-    /// The revision at which the value was set. An agent retries a rejected value only when this revision changes.
+    /// The revision at which the value was set. If PostgreSQL rejects the value, the agent retries only after this
+    /// revision changes.
     pub revision: Revision,
 }
 
@@ -64,7 +65,7 @@ pub struct Status {
     /// The status of each setting. The map includes the group's settings, the defaults computed from the host's memory
     /// size, and any other setting that waits for a restart.
     pub settings: BTreeMap<String, SettingStatus>,
-    /// PostgreSQL runs from program files that have been replaced since it started.
+    /// PostgreSQL's binaries were replaced on disk after the server started, so the server still runs the old ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub programs_replaced: bool,
     /// This primary has standbys, and its pending restart lowers a limit such as `max_connections`. A standby cannot
@@ -107,9 +108,9 @@ pub enum SettingState {
     Overridden,
 }
 
-/// Sets and removes settings. Only the node that proposes this command checks the names and values. The state machine
-/// does not check them, because the list of protected settings may differ between releases. Nodes that run different
-/// releases would then reach different results.
+/// Sets and removes settings. Only the node that proposes this command checks the names and values. The list of
+/// protected settings may differ between releases, so a check in the state machine could give different results on
+/// different nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Update {
@@ -201,8 +202,8 @@ pub fn next_to_restart<'a>(state: &State, group: &'a Group, seen: &Observation) 
     let next = next_due(state, group, seen, is_due)?;
     let primary = group.primary_member().filter(|primary| is_due(primary));
     match primary.and_then(|primary| primary.facts.config.as_ref()) {
-        // The restart order depends on whether the newest settings lower a limit. Wait until the primary has reported
-        // on those settings.
+        // If the newest settings lower a limit such as `max_connections`, the primary must restart first. Only the
+        // primary's report shows this, so wait until it has reported on those settings.
         Some(status) if status.revision < state.group_configs.get(&group.name)?.revision => None,
         Some(status) if status.lowers_limits => Some(&group.primary),
         _ => Some(next),
@@ -232,7 +233,8 @@ pub(super) fn next_due<'a>(
     let quorum = state.replication_of(group).wanted_quorum().standbys;
     let present = group.standbys().filter(|m| has_reported(m) || quorum.contains(&m.name));
     let (streaming, others): (Vec<&Member>, Vec<&Member>) = present.partition(streams);
-    // Restarting a standby that does not stream costs no redundancy, and may repair it.
+    // A standby that is not streaming may always restart: the group loses no redundancy, and the restart may repair
+    // the standby.
     let next = match others.is_empty() {
         true => streaming.into_iter().chain(group.primary_member()).find(is_due),
         false => others.into_iter().find(is_due),

@@ -93,8 +93,8 @@ pub fn check_setting(name: &str, value: &str) -> Result<(), SettingError> {
         return Err(SettingError::Value(name));
     }
     match protection(&name, value) {
-        // `wal_level` is protected, but an operator may raise it to `logical`. A group that an earlier release
-        // created may need this.
+        // `wal_level` is protected, but an operator may raise it to `logical`, because a group created by an earlier
+        // release may still have a lower level.
         Some(_) if name == "wal_level" && value.eq_ignore_ascii_case("logical") => Ok(()),
         Some(reason) => Err(SettingError::Protected { name, reason }),
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! Lists which features work on an external group, given the capabilities of Reeve's account on the provider's server.
+//! Lists which features work on an external group, whose server is run by a hosting provider. The answer depends on
+//! the capabilities of Reeve's account on that server.
 //! Request checks, status output and the compliance report all use this table.
 
 use std::collections::BTreeSet;
@@ -83,7 +84,7 @@ pub fn obstacle(state: &State, group: &Name, feature: Feature) -> Option<String>
     (!level.is_usable()).then_some(why)
 }
 
-/// Refuses the request's `field` if a feature does not work on a group.
+/// Checks that a feature works on a group. If it does not, the refusal names `field` as the request's invalid field.
 pub fn require(state: &State, group: &Name, feature: Feature, field: &str) -> Result<(), Refusal> {
     obstacle(state, group, feature).map_or(Ok(()), |why| Err(Refusal::field(field, why)))
 }
@@ -110,7 +111,7 @@ pub(crate) fn needed_by(channel: &Channel) -> impl Iterator<Item = Feature> + us
 }
 
 /// One feature's row. Returns `None` if the feature depends on the account's capabilities and the agent has not
-/// measured them yet. Without this exception, the table would report missing privileges when the server is only
+/// measured them yet. Without this exception, the table would report missing privileges for a server that is merely
 /// unreachable.
 fn row(state: &State, group: &Name, feature: Feature) -> Option<FeatureSupport> {
     if !state.is_external(group) {
@@ -164,6 +165,7 @@ impl Feature {
             Feature::Backups => ("backups", "backups and exports"),
             Feature::ForcedRowSecurity => ("forced_row_security", "dumps with forced row-level security"),
             Feature::Moves => ("moves", "moves"),
+            // "Away" means out of the external group, and "in" means into it.
             Feature::OnlineMovesOut => ("online_moves_out", "online moves away"),
             Feature::OnlineMovesIn => ("online_moves_in", "online moves and imports in"),
             Feature::ChangeStreams => ("change_streams", "change streams"),
@@ -184,6 +186,7 @@ impl Feature {
         }
     }
 
+    /// Each reason is shown after the feature's name, so "they" and "their" in a reason refer to the feature.
     fn support(self, has: &dyn Fn(&str) -> bool) -> FeatureSupport {
         use Level::{Limited, Providers, Unavailable, Works};
         let (level, reason) = match self {

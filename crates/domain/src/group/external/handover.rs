@@ -1,8 +1,9 @@
-//! Hands an external group from its acting agent to a spare agent.
+//! Hands an external group over from its acting agent to a spare agent. A hosting provider runs the group's server.
+//! The acting agent is the only agent that manages the server.
 //!
-//! A handover does not wait for a lease to expire. The new acting agent takes the group's lock on the server with a
-//! higher epoch, which stops the former agent. The server itself stores which tenants may connect, so tenants keep
-//! resolving during a handover.
+//! A handover does not wait for a lease to expire. The new acting agent has a higher epoch, so it can take over the
+//! group's lock on the server. Losing the lock stops the former agent. Clients can still resolve and connect to
+//! tenants during a handover, because the server itself stores which tenants may connect.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use crate::values::Name;
 /// case.
 pub const GRACE_MS: u64 = 5_000;
 /// The minimum time between two handovers caused by an unusable server.
-/// Each handover makes clients replace their pools.
+/// A handover can make clients replace their connection pools.
 pub const REPEAT_MS: u64 = 30_000;
 
 /// The role in an agent's latest report.

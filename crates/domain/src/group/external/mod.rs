@@ -62,9 +62,9 @@ pub struct ExternalGroup {
     pub member_cas: BTreeMap<Name, Hash>,
     /// The last handovers, oldest first.
     pub history: Vec<Promotion>,
-    /// How many times the group's epoch was raised only because the acting agent changed. The epoch that clients see
-    /// does not include these increases. A higher epoch makes clients abort their transactions, which is unnecessary
-    /// if only the agent changed and the server did not.
+    /// How many times the group's epoch was raised only because the acting agent changed. This count is subtracted
+    /// from the epoch that clients see. Clients abort their transactions when they see a higher epoch, and that is
+    /// unnecessary if the server itself did not change.
     pub agent_epochs: u64,
 }
 
@@ -193,9 +193,11 @@ pub fn check_spare(group: &Group, region: &Name) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Makes a new group external. All external groups use the same cluster id, even after a restore has changed the
-/// cluster's own id. A group claims its server by creating a role that is named after this id. A second group on the
-/// same server finds that role, and so cannot claim the server too.
+/// Makes a new group external.
+///
+/// A group claims its server by creating a role that is named after `cluster_id`. If a second group tries to claim the
+/// same server, it finds that role and fails. This works only if all external groups have the same `cluster_id`, so
+/// the id is copied from an existing external group. The cluster's own id may have changed in a restore.
 pub(super) fn create(state: &mut State, group: &Name) {
     let first = state.external_groups.values().next();
     let external = ExternalGroup {
@@ -282,13 +284,13 @@ impl ExternalGroup {
         self.ca.replace(Arc::new(ca)).is_some()
     }
 
-    /// A copy without the CA, which is too large for an agent's record.
+    /// A copy for the recovery record that each agent stores. The copy omits the CA, which is too large for the record.
     pub(crate) fn without_ca(&self) -> ExternalGroup {
         ExternalGroup { ca: None, ..self.clone() }
     }
 
-    /// Puts the CA back into a value that came from an agent's record. The CA is taken from State, but only if the
-    /// acting agent trusts that same CA.
+    /// Puts the CA back into a value that came from an agent's recovery record. The CA is taken from State, but only
+    /// if the acting agent trusts that same CA.
     pub(crate) fn with_ca_of(mut self, state: &State, group: &Group) -> ExternalGroup {
         let trusted = self.member_cas.get(&group.primary);
         let known = state.external_ca(&group.name);

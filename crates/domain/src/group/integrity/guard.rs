@@ -1,5 +1,5 @@
-//! When a database is damaged on one member, keeps commands and automatic actions from destroying the healthy copies
-//! on other members.
+//! Protects the healthy copies of a damaged database. If a database is damaged on one member, these checks keep
+//! commands and automatic actions from destroying the healthy copies on other members.
 
 use super::damage;
 use crate::group::Group;
@@ -114,8 +114,9 @@ pub fn check_target(state: &State, group: &Group, target: &Name) -> Result<(), R
     }
 }
 
-/// Refuses if the tenant's database is damaged on the primary and a standby has a healthy copy. Used by operations
-/// that copy the database from the primary and then drop it, because the drop also removes the standby's copy.
+/// Fails if the tenant's database is damaged on the primary and a standby has a healthy copy. Operations that copy the
+/// database from the primary and then drop the original must call this. The drop replicates to the standby, and would
+/// destroy the healthy copy.
 pub(crate) fn check_source(state: &State, tenant: &Tenant) -> Result<(), Refusal> {
     let group = state.group(&tenant.placement.group)?;
     let mut standbys = group.standbys().map(|member| &member.name);

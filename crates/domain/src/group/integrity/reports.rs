@@ -27,8 +27,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// Whether this check clears the recorded damage. The check must have begun after that damage was found, and must
-    /// have found no damage itself.
+    /// Whether this check shows that the recorded damage is gone. It does if it began after the damage was recorded,
+    /// and found no damage.
     pub fn ends(&self, damage: &Damage) -> bool {
         self.damage.is_none() && self.checked > Some(damage.since)
     }

@@ -1,9 +1,10 @@
 //! Finds the member with a group's newest commits after the registry is restored. A restored registry does not know
 //! about failovers that happened after its backup.
 //!
-//! The restore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its
-//! quorum, or when an election ends. Such an election needs every member, because any of them may have been the only
-//! one to receive a commit since the backup.
+//! It also does not know the group's quorum: the standbys that acknowledge the primary's commits. The restore
+//! therefore marks each group with [`Quorum::unknown`]. The mark is removed when a running primary confirms its
+//! quorum, or when an election of a new primary ends. Such an election waits for every member, because any member may
+//! have the only copy of a commit.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -30,8 +31,8 @@ impl Replication {
         self.quorums.contains(&Quorum::unknown())
     }
 
-    /// Returns [`abandoned_epochs`](Self::abandoned_epochs). After a restore, a member's WAL history may be
-    /// distrusted up to some epoch. For such a member, the list also includes that epoch.
+    /// Returns [`abandoned_epochs`](Self::abandoned_epochs) for one member. If `distrusted` has an epoch for the
+    /// member, that epoch is added, because the member's WAL up to that epoch cannot be trusted after a restore.
     pub fn abandoned_epochs_of(&self, member: &Name) -> Vec<Epoch> {
         let mut epochs = self.abandoned_epochs();
         epochs.extend(self.distrusted.get(member));
@@ -125,8 +126,8 @@ impl<'a> Planner<'a> {
         self.is_lease_expired() && !self.seen.reports.values().any(extends_lease)
     }
 
-    /// The blocker for missing members. Forgotten members are reported first, because an operator must make them join
-    /// again.
+    /// Builds the `Blocker` that names the missing members. "Forgotten" members, which joined after the registry's
+    /// backup, take precedence, because an operator must make them join again.
     fn waits_for(&self, missing: BTreeSet<Name>) -> Blocker {
         let forgotten: BTreeSet<Name> = self.replication.forgotten_members().cloned().collect();
         match forgotten.is_empty() {

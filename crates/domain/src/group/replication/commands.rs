@@ -51,7 +51,7 @@ pub enum Action {
     SetDurability(Option<Durability>),
     RemoveMember(Name),
     Reinit(Name),
-    /// Stops reporting a member's diverged WAL that ends at this position.
+    /// Dismisses the warning about a member's diverged WAL. `end` is the position at which that WAL ends.
     DismissWal {
         member: Name,
         end: Lsn,
@@ -128,7 +128,7 @@ pub fn manage(state: &mut State, at: Stamp, actor: &str, order: Manage) -> Resul
 }
 
 impl Replication {
-    /// Like the function [`manage`], for a group that is not in State.
+    /// Like the free function [`manage`], but changes the given group directly, without a `State`.
     pub fn manage(
         &mut self,
         group: &mut Group,

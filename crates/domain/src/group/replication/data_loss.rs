@@ -60,8 +60,8 @@ fn risk(group: &Group, replication: &Replication, seen: &Observation, action: &A
             Some(lagging())
         }
         Action::Resume if would_promote_lagging && is_async && replication.pause.is_some() => Some(lagging()),
-        // The state machine refuses these actions during an election, or if the member is not a standby. The guard
-        // skips those cases.
+        // The `if` below skips the cases that the state machine refuses anyway: the primary is changing, or the
+        // member is not a standby.
         Action::RemoveMember(name) | Action::Reinit(name)
             if replication.phase == Phase::Steady
                 && name != primary

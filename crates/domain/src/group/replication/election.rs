@@ -1,4 +1,5 @@
-//! Chooses the member to promote.
+//! Chooses the member to promote. In this file, a "quorum" is the set of standbys that acknowledge the primary's
+//! commits, and a member's "position" is the end of its WAL.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,10 +14,10 @@ use crate::values::Name;
 
 /// How long an election waits for a running standby to report its position, before it chooses another member.
 const GRACE_MS: u64 = LEASE_EXPIRED_MS;
-/// Replaces `GRACE_MS` if an operator requested the election. The wait is longer because the operator wants a standby
-/// to be promoted, not the old primary.
+/// Used instead of `GRACE_MS` if an operator requested the election. When the wait ends, the election may fall back to
+/// the old primary. The operator wants a standby to be promoted, so this wait is longer.
 const REQUESTED_GRACE_MS: u64 = 20_000;
-/// The longest time that a forced failover waits for the standbys, except its candidate, to stop receiving WAL.
+/// How long a forced failover waits, at most, for the standbys other than its candidate to stop receiving WAL.
 const FORCED_WAIT_MAX_MS: u64 = 3 * LEASE_EXPIRED_MS;
 /// How long a switchover waits for a second standby to report.
 const FOLLOWER_WAIT_MS: u64 = 500;
@@ -93,9 +94,9 @@ impl<'a> Planner<'a> {
             if let Some((name, position)) = best.filter(|_| self.is_fenced() || self.is_lease_expired()) {
                 return Ok((name, position.lsn));
             }
-            // No standby is known to have the final WAL. Choose no standby if the old primary is available to take
-            // over again. Do the same if commits were asynchronous, because then only the old primary is known to
-            // have all of them.
+            // No standby is known to have received all WAL up to the shutdown. Do not choose a standby if the old
+            // primary can take over again. Also do not choose a standby if commits were asynchronous, because then
+            // only the old primary is known to have every commit.
             let is_old_alive = self.seen.reports.contains_key(&self.group.primary);
             if (is_old_alive && is_in_grace) || !self.replication.is_synchronous() {
                 return Err(Blocker::FinalWalMissing);
@@ -108,8 +109,8 @@ impl<'a> Planner<'a> {
         if !(self.is_fenced() || (self.is_lease_expired() && is_cut_off)) {
             return Err(Blocker::LeaseValid);
         }
-        // The candidate with the longest WAL has every commit. A quorum member that has diverged cannot be that
-        // candidate, because its WAL ends before the old primary's first commit.
+        // The quorum member with the longest WAL has every commit. A diverged member cannot win this comparison,
+        // because its WAL ends before the old primary's first commit.
         let candidates = self.positions().filter(|(name, _)| self.is_in_quorum(name));
         let best = candidates.max_by_key(|(name, position)| {
             (
@@ -152,9 +153,9 @@ impl<'a> Planner<'a> {
             .ok_or(Blocker::LeaseValid)
     }
 
-    /// The candidate of an abandoned promotion. No client has written since this candidate was chosen, so it is still
-    /// safe to promote. The usual safety checks may fail the second time, because members that have begun to copy from
-    /// the candidate report no position.
+    /// Returns the candidate of an earlier promotion that was abandoned. No client has written since that candidate
+    /// was chosen, so it is still safe to promote. The usual safety checks may be unable to show this, because members
+    /// that have begun to copy from the candidate report no position.
     pub(super) fn earlier_candidate(&self) -> Option<(&'a Name, Lsn)> {
         let mut attempts = self.attempts();
         attempts.find_map(|attempt| Some((&attempt.to, self.position(&attempt.to)?.lsn)))
@@ -178,9 +179,9 @@ impl<'a> Planner<'a> {
 
     /// Whether a switchover should briefly wait for a second standby to report.
     ///
-    /// The switchover needs only its target's report, but a second standby gives the new primary a quorum from the
-    /// start. Otherwise the new primary must finish a checkpoint before it can adopt a quorum, and the checkpoint
-    /// takes longer than this wait.
+    /// The switchover needs only its target's report. But if a second standby has reported, the new primary starts
+    /// with that standby in its quorum. A primary that starts without a quorum must finish a checkpoint before it can
+    /// adopt one, and the checkpoint takes longer than this wait.
     fn is_first_follower_expected(&self, election: &Election, candidate: &Name) -> bool {
         let others = || self.standbys().filter(|name| *name != candidate && self.is_in_quorum(name));
         election.cause == Cause::Switchover
@@ -196,8 +197,9 @@ impl<'a> Planner<'a> {
         self.now.millis_since(election.began.max(retried.unwrap_or_default()))
     }
 
-    /// If the candidate of a forced failover missed the last promotion, returns the epoch of that promotion. The epoch
-    /// must be abandoned, because the candidate has, or will choose, a timeline number that is already in use.
+    /// If the candidate of a forced failover missed the last promotion, returns the epoch of that promotion. Such a
+    /// candidate may reuse the timeline number that the promotion took, so the promotion's epoch must be marked as
+    /// abandoned.
     fn epoch_to_abandon(&self, election: &Election, candidate: &Name) -> Option<Epoch> {
         let last = self.replication.history.iter().rfind(|promotion| promotion.timeline.is_some())?;
         let wal_epoch = self.position(candidate)?.wal_epoch;
@@ -228,8 +230,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Half the number of a member's failed promotions, rounded down. A single failure thus counts as 0, so each
-    /// candidate gets a second try. The second try is worthwhile, because changing the candidate forces members to be
-    /// cloned again.
+    /// candidate gets a second try. Retrying is cheaper than changing the candidate, because a change forces members
+    /// to be cloned again.
     pub(super) fn failures(&self, name: &Name) -> usize {
         self.attempts().filter(|attempt| attempt.to == *name).count() / 2
     }

@@ -15,7 +15,8 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::{Change, State};
 use crate::values::Name;
 
-/// The longest member name. With its prefix, the name of the member's replication slot must fit in 63 bytes.
+/// The maximum length of a member's name. The member's replication slot is named with a prefix plus this name, and a
+/// slot name has at most 63 bytes.
 const MEMBER_NAME_BYTES_MAX: usize = 56;
 
 /// Whether this agent may join an existing group as a standby.
@@ -62,8 +63,8 @@ pub fn advance(state: &mut State, at: Stamp, order: Advance) -> Result<Change, R
 }
 
 /// Whether the current promotion replaces a primary that was shut down on purpose, either for a restart or by its
-/// agent. Such a promotion is recorded as a switchover afterwards. The election itself keeps the cause
-/// `PrimaryStopped`, so that the election still respects a pause of automatic failover.
+/// agent. Such a promotion is recorded as a switchover, but only after it has finished. Until then the cause stays
+/// `PrimaryStopped`, because an election with the cause `Switchover` would ignore a pause of automatic failover.
 fn follows_clean_shutdown(state: &State, group: &Name) -> bool {
     let phase = state.replication.get(group).map(|replication| &replication.phase);
     state.cluster.version >= version::RELEASE_0_3

@@ -43,8 +43,8 @@ impl Replication {
     }
 
     pub(super) fn await_members(&mut self, names: BTreeSet<Name>, revision: Revision) {
-        // A restore marks each group's quorum as unknown, in the group's replication state. A group that never had a
-        // standby before the backup has no replication state, so its quorum is marked here instead.
+        // The restore normally marks a group's quorum as unknown. It skips a group that had no standby before the
+        // backup, because that group has no replication state. Mark such a group's quorum here.
         if !self.is_restored() {
             self.forget_quorum(revision);
         }
@@ -59,8 +59,8 @@ impl Replication {
     }
 }
 
-/// The members that appear in reports but are unknown to the registry, and that the group must now wait for. Empty
-/// while a primary runs, because a running primary has every commit.
+/// Returns the newly discovered forgotten members: their names appear in reports, but the registry does not know them.
+/// The group must wait for these members. Empty while a primary runs, because a running primary has every commit.
 pub fn members_to_await(state: &State, group: &Group, seen: &Observation) -> BTreeSet<Name> {
     let is_restored = match state.replication.get(&group.name) {
         Some(replication) => replication.is_restored(),

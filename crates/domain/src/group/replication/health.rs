@@ -6,8 +6,8 @@ use super::plan::Planner;
 use super::{Blocker, Cause, Decision, Durability, Phase, Report, Role};
 use crate::values::Name;
 
-/// The primary of a strict group is replaced if it reaches no standby for this long. Shorter network stalls are
-/// tolerated.
+/// With `Durability::Strict`, a primary is replaced if it cannot reach any standby for this long. Shorter network
+/// stalls are tolerated.
 const CUT_OFF_MS: u64 = 10_000;
 
 impl Planner<'_> {
@@ -64,8 +64,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a member's WAL position counts in an election. A standby that was promoted by hand may have the longest
-    /// WAL and still lack commits. The old primary always has every commit.
+    /// Whether a member's WAL position counts in an election. The position of a diverged standby (for example, one
+    /// that was promoted by hand) does not count: it may have the longest WAL and still lack commits. The old primary
+    /// always counts, because it has every commit. The named target of a forced failover also counts.
     pub(super) fn has_valid_position(&self, name: &Name, report: &Report) -> bool {
         let is_forced = matches!(&self.replication.phase, Phase::Electing(election)
             if election.cause == Cause::Forced && election.target.as_ref() == Some(name));

@@ -1,4 +1,5 @@
-//! Tracks the length of a group's lease. Elections rely on a shorter lease only after the primary has confirmed it.
+//! Tracks the length of a primary's lease. When an operator shortens the lease, elections keep assuming the old length
+//! until the primary confirms the new one.
 
 use std::ops::RangeInclusive;
 
@@ -8,7 +9,7 @@ use super::{LEASE_MS, Replication, Report, Transition};
 use crate::group::Group;
 use crate::machine::refusal::Refusal;
 
-/// The capability that an agent reports if it uses its group's lease length.
+/// The capability that an agent reports if it supports a lease that is shorter than the default.
 pub const CAPABILITY: &str = "short_lease";
 /// The allowed lease lengths. The default is the longest, so it is safe to assume the default for any primary.
 pub const CHOICES_MS: RangeInclusive<u64> = 1_000..=LEASE_MS;
@@ -67,8 +68,8 @@ pub fn check_supported(group: &Group, length_ms: u64) -> Result<(), Refusal> {
 }
 
 /// Returns the transition that stores the lease length from the primary's report. A shorter length is stored only if
-/// the report confirms the current `quorum_revision`. Every change of the wanted length raises that revision, so such
-/// a report cannot predate the last change.
+/// the report carries the current `quorum_revision`. Every change of `wanted_ms` raises that revision, so a matching
+/// revision proves that the report was made after the last change.
 pub(super) fn confirmation(replication: &Replication, primary: &Report) -> Option<Transition> {
     let Lease { wanted_ms, in_force_ms } = replication.lease;
     let length_ms = match primary.lease_ms {

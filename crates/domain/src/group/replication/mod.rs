@@ -52,8 +52,9 @@ pub struct Replication {
     pub phase: Phase,
     /// `None` selects the default, which depends on the number of members.
     pub durability: Option<Durability>,
-    /// Every quorum that the primary may be using, oldest first. An election must satisfy all of them. The primary
-    /// should use the last quorum. Once the primary confirms that quorum, the older quorums are dropped.
+    /// Every quorum that the primary may be using, oldest first. An election must be safe whichever of them was in
+    /// use. The last one is the wanted quorum, which the primary should use. Once the primary confirms the wanted
+    /// quorum, the older quorums are dropped.
     pub quorums: Vec<Quorum>,
     /// The revision at which the wanted quorum last changed. The primary confirms a quorum by reporting this revision.
     pub quorum_revision: Revision,
@@ -70,15 +71,16 @@ pub struct Replication {
     /// derived from `history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<Epoch>,
-    /// For each member, the end of the diverged WAL that an operator has dismissed.
+    /// For each member, the end position of diverged WAL whose warning an operator has dismissed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dismissed_wal: BTreeMap<Name, Lsn>,
-    /// For each member, the epoch up to which its history is not trusted after a restore of the registry.
+    /// The members that must be cloned again after a restore of the registry. A member's WAL up to the given epoch is
+    /// not trusted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub distrusted: BTreeMap<Name, Epoch>,
     #[serde(default, skip_serializing_if = "Forgotten::is_empty")]
     pub forgotten: Forgotten,
-    /// The requester of the change of primary that is in progress.
+    /// Who requested the switchover or failover that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requester: Option<Requester>,
     #[serde(default, skip_serializing_if = "lease::Lease::is_default")]
@@ -196,7 +198,8 @@ impl Quorum {
         self.standbys.len().div_ceil(2)
     }
 
-    /// Whether every set of standbys that can acknowledge a commit includes one of these members.
+    /// Whether a commit needs an acknowledgement from at least one of the standbys that `is_member` selects. This is
+    /// true if the remaining standbys are too few to acknowledge a commit.
     pub fn is_blocked_by(&self, is_member: impl Fn(&Name) -> bool) -> bool {
         let others = self.standbys.iter().filter(|name| !is_member(name));
         others.count() < self.acks()
@@ -282,11 +285,12 @@ impl Replication {
 
     /// The epochs whose timeline number may have been used twice.
     ///
-    /// If a member misses a promotion and is promoted next, it may choose the same timeline number again, which
-    /// misleads `pg_rewind`. So a member must be cloned again, unless its WAL is newer than all of the returned epochs.
+    /// Suppose that one member is promoted, and a second member misses that promotion and is promoted next. Both may
+    /// then choose the same timeline number, and `pg_rewind` cannot tell their histories apart. So a member must be
+    /// cloned again instead of rewound, unless its WAL is newer than all of the returned epochs.
     ///
-    /// The rule applies even if the member's agent never learned of an abandoned epoch. A standby's PostgreSQL follows
-    /// its upstream server to a new timeline without the agent's help.
+    /// This applies even if the member's agent never learned of an abandoned epoch, because a standby's PostgreSQL
+    /// follows its upstream server to a new timeline on its own.
     pub fn abandoned_epochs(&self) -> Vec<Epoch> {
         let current = match &self.phase {
             Phase::Promoting { candidate, .. } => Some(candidate),
@@ -301,7 +305,7 @@ impl Replication {
             .collect()
     }
 
-    /// The epoch of the last promotion that may have lost commits which the quorum had flushed.
+    /// The epoch of the last forced failover. A forced failover may lose acknowledged commits.
     pub fn forced_epoch(&self) -> Option<Epoch> {
         let mut history = self.history.iter();
         Some(history.rfind(|promotion| promotion.cause == Cause::Forced)?.epoch)

@@ -1,4 +1,5 @@
-//! Decides when a group gets a new primary, and which standbys form the quorum.
+//! Decides when a group gets a new primary. Also chooses the quorum: the standbys that acknowledge the primary's
+//! commits and extend its lease.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -48,7 +49,7 @@ pub enum Blocker {
     FinalWalMissing,
     NoCandidate,
     Promoting(Name),
-    /// A strict group admits no client until a standby streams from its new primary.
+    /// With `Durability::Strict`, clients must wait until a standby streams from the new primary.
     NeedsStandby(Name),
     /// The registry was restored from a backup, and a member knows of an election that happened after that backup.
     UnknownEpoch,
@@ -159,8 +160,8 @@ impl<'a> Planner<'a> {
                 began: self.now,
             }))
         };
-        // A short lease can expire before the registry's leader discards the primary's last report. Ignore the report
-        // in that case.
+        // The registry's leader keeps a report for the length of a default lease. With a shorter lease, the primary's
+        // last report can therefore outlive the lease. Ignore such a report.
         let lease = self.replication.lease;
         let is_outdated = lease.in_force_ms < LEASE_MS && self.seen.lease_age_ms >= lease.expired_ms();
         let report = self.report(primary);
@@ -228,9 +229,9 @@ impl<'a> Planner<'a> {
         if quorum != replication.wanted_quorum() {
             return Some(Transition::ChangeQuorum(quorum));
         }
-        // Confirm the quorum only when all of its standbys are streaming. When the registry adopts a primary, it has
-        // to guess the quorum. That guess may include a member whose WAL is longer than the primary's and has
-        // diverged.
+        // Confirm the quorum only when all of its standbys are streaming, which shows that none of them has diverged.
+        // After `Transition::Adopt`, the quorum is only a guess. It may include a diverged member whose WAL is longer
+        // than the primary's.
         let is_streaming = |name| report.standbys.get(name).is_some_and(|status| status.streaming);
         if replication.quorums.len() > 1
             && report.quorum_revision == Some(replication.quorum_revision)

@@ -21,7 +21,8 @@ impl fmt::Display for Lsn {
 /// What a member's PostgreSQL is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// PostgreSQL has no process left, and will not start as a primary without the registry's order.
+    /// No PostgreSQL process is running. The agent will not start PostgreSQL as a primary unless the registry
+    /// instructs it to.
     #[default]
     Stopped,
     /// PostgreSQL is or may be running as a primary. This includes the time while it is being promoted or stopped.
@@ -69,7 +70,7 @@ pub struct Report {
     pub left_history_at: Option<Lsn>,
     /// For a primary: the status of every other member.
     pub standbys: BTreeMap<Name, StandbyStatus>,
-    /// For a primary: its lease lasts at most this long after a renewal. 0 means the default.
+    /// For a primary: the maximum length of its lease, counted from a renewal. 0 means the default.
     pub lease_ms: u64,
     /// The other members in the last topology that this member saved.
     pub peers: BTreeSet<Name>,
@@ -80,8 +81,8 @@ pub struct Report {
 pub struct StandbyStatus {
     /// Whether the standby is connected and has finished its initial catch-up.
     pub streaming: bool,
-    /// How long the standby has been stalled. A standby is stalled while it is not streaming, or while it has not yet
-    /// flushed the WAL of a heartbeat that the primary has committed.
+    /// How long the standby has been stalled. The primary commits heartbeat transactions. A standby is stalled while
+    /// it has not flushed such a commit, and also while it is not streaming.
     pub stalled_ms: u64,
     /// The amount of WAL that the standby has not flushed.
     pub flush_lag_bytes: u64,

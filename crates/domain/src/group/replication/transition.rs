@@ -34,7 +34,7 @@ pub enum Transition {
     },
     CancelSwitchover,
     ChangeQuorum(Quorum),
-    /// The primary uses the wanted quorum, and no other.
+    /// Records that the primary uses only the wanted quorum, and drops the older quorums.
     ConfirmQuorum,
     SetReadable(BTreeSet<Name>),
     /// After a restore of the registry, accepts a primary that was promoted later than the registry's backup.
@@ -53,7 +53,7 @@ pub enum Transition {
     SwitchOverForUpdate {
         target: Name,
     },
-    /// The primary's lease lasts at most `length_ms`.
+    /// Records that the primary's lease lasts at most `length_ms`.
     ConfirmLease {
         length_ms: u64,
     },

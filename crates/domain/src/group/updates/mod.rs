@@ -25,7 +25,7 @@ pub fn is_outdated(member: &Member) -> bool {
 }
 
 /// Whether a member is due for an automatic restart to apply `wal_level = logical`. Such a restart happens only if the
-/// group has a maintenance window. Otherwise creating a change stream could cause an unexpected outage.
+/// group has a maintenance window, so that creating a change stream never causes an unexpected outage.
 pub fn is_due_for_streams(state: &State, group: &Group, member: &Member) -> bool {
     let config = state.group_configs.get(&group.name);
     let status = member.facts.config.as_ref();

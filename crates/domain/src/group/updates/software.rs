@@ -15,7 +15,7 @@ pub struct Software {
     pub libc_collation: String,
     /// The version of ICU's root collation. Empty without ICU.
     pub icu_collation: String,
-    /// The default version of each extension that is installed and that the agent allows.
+    /// The default version of each installed extension. Only the extensions that the agent allows are listed.
     pub extensions: BTreeMap<String, String>,
     /// Why pgBackRest cannot archive this server. Empty if it can.
     pub pgbackrest_error: String,

@@ -55,8 +55,8 @@ impl Averages {
             let Some(load) = report.databases.get(id) else {
                 continue;
             };
-            // A new tenant's average starts at zero, not at its first sample. Otherwise a burst in that sample would
-            // count more than the same burst from an existing tenant.
+            // A new tenant's average starts at zero. If it started at the tenant's first sample, a burst in that
+            // sample would count more than the same burst from an existing tenant.
             let before = self.tenants.get(id).map_or(0.0, |known| known.query_seconds);
             let average = Average {
                 at: now,

@@ -9,7 +9,7 @@ const GIB: u64 = 1 << 30;
 const HOUR_S: u64 = 3_600;
 /// The shortest history that gives a useful forecast.
 const TREND_MIN_S: u64 = 300;
-/// A disk that would last longer than this counts as not filling.
+/// If a disk would take longer than this to fill up, no forecast is given.
 const FORECAST_MAX_S: f64 = 366.0 * 86_400.0;
 
 /// What a disk holds.

@@ -21,8 +21,9 @@ use crate::values::Name;
 
 /// The capability that an agent reports if it measures usage, answers queries about sessions and applies limits.
 pub const CAPABILITY: &str = "usage";
-/// The capability of an agent that has two diagnostic features. It can list the largest tables. And before it signals
-/// a session, it checks the start times in the request, so that it does not signal another session with the same pid.
+/// The capability that an agent reports if it supports two diagnostic features. First, it can list the largest tables.
+/// Second, before it cancels or terminates a session, it verifies the start times given in the request, in case
+/// another session has reused the pid.
 pub const DIAGNOSIS_CAPABILITY: &str = "diagnosis";
 /// A report that is older than this counts as missing.
 const FRESH_MS: u64 = 30_000;

@@ -61,8 +61,8 @@ pub fn plan(state: &State, reports: &Reports, now: Stamp) -> Vec<Report> {
     changed.collect()
 }
 
-/// Finds a group's shortage. A known shortage continues while the affected member sends no report. The exception is a
-/// member whose agent no longer supports usage reports: its shortage ends.
+/// Finds a group's shortage. If the affected member stops reporting, a known shortage is assumed to continue. But if
+/// the member's agent does not support usage reports at all (after a downgrade, for example), the shortage ends.
 fn find(group: &Group, known: Option<&Shortage>, reports: &Reports, now: Stamp) -> Option<Shortage> {
     for member in &group.members {
         let shortage = Shortage::Disk(member.name.clone());

@@ -1,4 +1,5 @@
-//! The command that only writes an audit record. The record is written before the action happens.
+//! The command that only writes an audit record. The registry commits it before a sensitive action, such as returning
+//! a password. The constants below name those actions.
 
 use serde::{Deserialize, Serialize};
 

@@ -49,8 +49,8 @@ pub struct Tenant {
     /// The regions in which the tenant's data may be stored. The first is the tenant's home region.
     pub regions: Vec<Name>,
     pub class: Class,
-    /// The claims by which clients look the tenant up, including the slug. Resolutions and events share this list
-    /// instead of copying it.
+    /// The keys by which clients look the tenant up, such as its slug and its domains. The list is in an `Arc`, so
+    /// that lookup results and events need not copy it.
     pub claims: Arc<[Claim]>,
     pub placement: Placement,
     pub schema: Schema,
@@ -278,7 +278,7 @@ pub fn create(state: &mut State, at: Stamp, actor: &str, order: Create) -> Resul
     operation::open(state, at, actor, opening)
 }
 
-/// Adds a tenant that is already locked by the operation that `order` names. The caller then opens that operation.
+/// Adds a tenant, and locks it for `order.operation`. The caller must then open that operation.
 ///
 /// If no group in the tenant's home region can take the database, it is placed in the region `fallback`.
 pub(crate) fn reserve(

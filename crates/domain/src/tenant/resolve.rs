@@ -1,4 +1,4 @@
-//! Resolves a claim to a tenant's database and endpoints.
+//! Resolves a claim, such as a slug or a domain, to a tenant's database and endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ pub struct Resolution {
     /// the field, because they are served from memory.
     #[serde(skip)]
     pub settings: BTreeMap<String, Setting>,
-    /// Set in any of these cases: the group has standbys, the group is external, the tenant's online move is
-    /// switching, or the primary has not yet admitted the tenant. Never set for a fenced group. Not serialized, like
+    /// Set if the group has standbys or is external. Also set while clients must wait for the switch of an online
+    /// move, or for the primary to confirm the tenant's logins. Never set for a fenced group. Not serialized, like
     /// `settings`.
     #[serde(skip)]
     pub replicas: Option<Box<Replicas>>,
@@ -114,7 +114,8 @@ impl Resolution {
         self.status == Status::Active && !self.write.is_empty()
     }
 
-    /// Whether the tenant is temporarily unavailable because its group has no primary that admits the tenant yet.
+    /// Whether the tenant is temporarily unavailable. Either its group has no primary, or the primary has not yet
+    /// confirmed the tenant's logins.
     pub fn is_changing_primary(&self) -> bool {
         self.status == Status::Active && self.replicas.as_ref().is_some_and(|r| !r.has_primary)
     }

@@ -66,7 +66,7 @@ pub fn expect(world: &TestCluster, name: &str, outcome: Outcome, evidence: &str)
 }
 
 #[test]
-fn checks_are_skipped_without_agent_reports_and_fail_on_a_finding() {
+fn checks_are_skipped_if_the_agent_is_silent_and_fail_if_a_finding_is_open() {
     let mut world = cluster();
     let silent = report(&world, false, &AccessLog::default(), &unread()).checks;
     for line in ["tls", "encryption_at_rest", "isolation", "restore_drill", "residency"] {

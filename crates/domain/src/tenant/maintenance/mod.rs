@@ -24,9 +24,9 @@ use crate::machine::refusal::Refusal;
 use crate::machine::state::State;
 use crate::schema::migration::migrate::LockLimits;
 
-/// The most tenants in one run.
+/// The maximum number of tenants in one run.
 pub const TENANTS_MAX: usize = 20_000;
-/// The most tenants that are maintained at once on one group. Maintenance and backups share a concurrency limit on
+/// How many tenants can be maintained at once on one group. Maintenance and backups share a concurrency limit on
 /// each server. This value is one below that limit, so that a backup can still run.
 pub const PER_GROUP_MAX: u32 = crate::machine::operation::SHARED_PER_SERVER - 1;
 /// The text that must be typed to confirm a job that blocks the application.
@@ -34,7 +34,7 @@ pub const CONFIRMATION: &str = "full";
 /// The prefix of this module's resource names in audit records. The run's id follows.
 pub(crate) const RESOURCE_PREFIX: &str = "maintenance/";
 const OPEN_MAX: usize = 64;
-/// The most ended runs that stay in State.
+/// How many ended runs are kept in State.
 const ENDED_MAX: usize = 50;
 const DETAIL_BYTES_MAX: usize = 800;
 
@@ -77,8 +77,8 @@ pub struct Run {
     /// How many of the run's tenants have been deleted since the run started.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: u32,
-    /// Warnings about objects, such as invalid indexes, that a preempted operation left in a tenant's database. Each
-    /// warning becomes part of the tenant's result, unless a later operation removes those objects.
+    /// Warnings about leftovers of a preempted operation, such as invalid indexes. Each warning becomes part of the
+    /// tenant's result, unless a later operation removes the leftovers.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub warnings: OrdMap<TenantId, String>,
     /// The run was cancelled, and has not been retried since.

@@ -9,7 +9,7 @@ use crate::tenant::Tenant;
 use crate::values::Name;
 
 /// The tenants whose maintenance can begin now. Tenants of older runs come first. Each run limits how many tenants are
-/// maintained at once on a group. Tenants that other runs are maintaining on that group count towards the limit.
+/// maintained at once on a group. Tenants of other runs count towards that limit too.
 pub fn due(state: &State) -> Vec<(MaintenanceId, TenantId)> {
     let mut runs: Vec<&Run> = open(state).collect();
     runs.sort_by_key(|run| run.started);

@@ -1,4 +1,4 @@
-//! The operation that maintains one tenant of a run.
+//! The operation that vacuums, analyzes or reindexes one tenant's database, as part of a maintenance run.
 
 use serde::{Deserialize, Serialize};
 

@@ -126,7 +126,7 @@ impl ReportReadiness {
 /// nothing has changed.
 ///
 /// `held` is the latest epoch that the agent has seen. It is normal for `held` to be below the group's epoch, because
-/// the agent learns of a new epoch only when the registry next orders it to run a step.
+/// the agent learns of a new epoch only when the registry sends it the next step to run.
 pub fn delta(
     state: &State,
     agent: &Name,

@@ -71,7 +71,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// Adds each policy command, and each way that it can be refused, to the log that `full_log` builds.
+/// Extends the log that `full_log` builds with every policy command, in both accepted and refused forms.
 pub fn add_to_log(world: &mut TestCluster) {
     let refused = [
         Command::Policy(Order::Remove { name: name("none") }),
@@ -185,7 +185,7 @@ fn approvals_are_bounded() {
 }
 
 #[test]
-fn a_policy_change_refuses_pending_commands_of_people_but_not_of_agents_or_controllers() {
+fn a_policy_change_invalidates_pending_commands_only_if_a_person_sent_them() {
     let mut world = hospital();
     let fence = Command::FenceGroup { group: name("vn-1") };
     let of_person = world.entry(Actor::Principal(BOB.into()), None, fence.clone());

@@ -96,7 +96,7 @@ fn replicas_enroll_until_their_token_or_their_principal_is_revoked() {
 }
 
 #[test]
-fn a_new_token_with_the_same_name_cannot_widen_the_tenants_of_an_existing_token() {
+fn a_new_token_cannot_reuse_a_name_to_give_it_access_to_more_tenants() {
     let mut world = crate::backup::fixture::cluster();
     world.say(create(1, &[1], None)).outcome.unwrap();
     for tenants in [&[][..], &[2], &[1, 2]] {

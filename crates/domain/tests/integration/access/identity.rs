@@ -72,7 +72,8 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 /// Adds the commands that create and end tokens and sessions to the log that `full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     for (what, command) in commands() {
-        // Skip `Identity.parent`. It would be refused, and State never stores that kind of refusal.
+        // Skip `Identity.parent`. It would be refused with an error that State never stores, and the log must contain
+        // only refusals that State stores.
         if what != "Identity.parent" {
             world.say(command);
         }
@@ -154,7 +155,7 @@ fn invalid_tokens_are_refused() {
 }
 
 #[test]
-fn tokens_and_single_sign_on_do_not_replace_the_last_enrolled_admin() {
+fn the_last_enrolled_admin_cannot_be_revoked_even_if_token_or_sso_admins_exist() {
     let mut world = TestCluster::with_regions(&[]);
     run(&mut world, ADMIN, Order::CreateToken(create_token(1, Role::Admin))).unwrap();
     run(&mut world, "", Order::SignIn(vera(2, Role::Admin))).unwrap();
@@ -218,7 +219,7 @@ fn enrolling_again_does_not_revive_sessions_or_links() {
 }
 
 #[test]
-fn a_link_from_single_sign_on_neither_outlives_nor_renews_the_sign_in() {
+fn a_link_from_an_sso_session_opens_a_session_that_ends_with_the_original() {
     let mut world = TestCluster::with_regions(&[]);
     let (id, start) = (vera(0, Role::Admin).principal, world.now);
     run(&mut world, "", Order::SignIn(vera(1, Role::Admin))).unwrap();

@@ -93,7 +93,7 @@ pub fn add_to_log(world: &mut TestCluster) {
 }
 
 #[test]
-fn a_login_needs_an_active_tenant_and_upgraded_agents_and_has_a_limited_duration() {
+fn a_login_is_refused_if_it_exceeds_a_limit_or_a_precondition_is_not_met() {
     assert_refused(cluster().say(create(order(1, HOUR))).outcome, database_login::CAPABILITY);
     let mut world = world();
     assert_refused(world.say(create(order(1, DAY + 1))).outcome, "24 hours");

@@ -113,7 +113,7 @@ fn one_person_with_two_identities_cannot_approve_their_own_request() {
 }
 
 #[test]
-fn a_logout_ends_the_sessions_that_it_names_and_no_later_ones() {
+fn a_logout_ends_only_the_matching_sessions_that_began_before_it() {
     for (subject, sid, issued_s, left) in [
         (Some(1), None, 9, vec![]),
         (Some(1), None, 1, vec![2]),

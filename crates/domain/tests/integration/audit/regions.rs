@@ -52,7 +52,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn a_regional_store_has_no_fallback_and_the_residency_check_includes_earlier_stores() {
+fn a_regional_store_is_used_without_fallback_and_former_stores_still_count_for_residency() {
     for (_, command) in commands() {
         assert_eq!(version::since(&command), version::RELEASE_0_3);
     }

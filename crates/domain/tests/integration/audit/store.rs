@@ -1,4 +1,5 @@
-//! Tests the choice of the audit store, members' chain heads, the alerts about auditing, and search paging.
+//! Tests how the audit store is chosen, and how the head of each member's audit chain is recorded. Also tests the
+//! alerts about auditing, and paging through search results.
 
 use reeve_domain::audit::detail::{self, Origin};
 use reeve_domain::audit::store::layout::PartName;
@@ -82,7 +83,7 @@ fn the_configured_store_is_preferred_then_the_store_in_use_then_the_oldest_store
 }
 
 #[test]
-fn a_member_reports_only_on_tenants_that_its_group_has_or_had() {
+fn a_member_may_report_only_on_current_or_former_tenants_of_its_group() {
     let mut world = cluster();
     let may = |world: &TestCluster, member, number| {
         tenants::may_report(&world.state, &name(member), &tenant(number))
@@ -154,7 +155,7 @@ fn audit_faults_raise_alerts_and_a_search_lists_the_members_that_it_missed() {
 }
 
 #[test]
-fn the_object_name_of_a_part_parses_only_in_its_exact_form() {
+fn the_name_of_a_stored_audit_object_parses_only_in_its_exact_form() {
     for tenant in [None, Some(tenant(1))] {
         let part = PartName {
             last: Stamp(1_795_472_100_009),

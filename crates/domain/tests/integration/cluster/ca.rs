@@ -79,7 +79,7 @@ fn a_renewal_replaces_only_the_issuing_ca_that_it_names() {
 }
 
 #[test]
-fn each_step_waits_for_every_principal_that_it_would_cut_off() {
+fn each_step_of_a_rotation_waits_until_no_principal_would_lose_access() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     assert_refused(send(&mut world, Order::Switch(FORCE)), "no rotation");
     send(&mut world, start()).unwrap();

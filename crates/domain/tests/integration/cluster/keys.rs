@@ -281,7 +281,7 @@ fn every_secret_field_is_listed() {
 }
 
 #[test]
-fn a_ring_takes_effect_when_every_node_has_opened_it() {
+fn a_ring_takes_effect_when_every_node_has_decrypted_it() {
     let mut world = archiving();
     let ring = next(&world.state, &[("k2", Kind::Root)]);
     assert_refused(stage(&mut world, ring.clone()), "upgrade it first");
@@ -306,7 +306,7 @@ fn a_ring_takes_effect_when_every_node_has_opened_it() {
     stage(&mut world, ring).unwrap();
     for generation in [1, 2] {
         say(&mut world, Order::Activate { generation }).unwrap();
-        assert!(world.state.keys.ring.is_none(), "the node opened only the cancelled ring");
+        assert!(world.state.keys.ring.is_none(), "the node has decrypted only the cancelled ring");
     }
     activate(&mut world);
     let (revision, record) =

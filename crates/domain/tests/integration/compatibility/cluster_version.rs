@@ -140,7 +140,7 @@ fn a_raise_is_refused_if_a_node_joined_after_the_raise_was_planned() {
 }
 
 #[test]
-fn a_node_joins_only_with_a_program_that_can_read_the_log() {
+fn a_node_joins_only_if_its_binary_supports_the_cluster_version() {
     let mut world = three();
     raise(&mut world, 9, &[(1, 8, 9), (2, 8, 9), (3, 8, 9)]);
     let versions = [(0, 0), (1, 8), (10, 11)];

@@ -166,7 +166,8 @@ fn busy() -> State {
 }
 
 /// This test destructures State, so it stops compiling when State gets a new field. List the new field here, and say
-/// which test covers it. If the field changes routinely, also list it in `src/backup/registry/urgency.rs`.
+/// which test covers it. If the field changes routinely, also list it in `src/backup/registry/urgency.rs`, which
+/// decides whether a change makes a registry backup urgent.
 #[test]
 fn a_state_with_every_field_is_read_as_it_was_written() {
     gold::kept("state.v1/busy", &busy());

@@ -39,8 +39,9 @@ fn every_state_of_the_full_log_is_reassembled_exactly() {
     }
 }
 
-/// A State with more rows than fit in one piece. It remembers requests from three principals, and the name `ann` is a
-/// prefix of the name `anna`. The requests are not in id order, and several share a timestamp.
+/// A State with more rows than fit in one piece. Its remembered requests are chosen to be hard to reassemble. One
+/// principal's name (`ann`) is a prefix of another's (`anna`). The requests are not in id order, and several share a
+/// timestamp.
 fn many() -> State {
     let mut world = TestCluster::with_regions(&["vn"]);
     for number in 1..=150 {

@@ -205,7 +205,7 @@ fn queued_operations(world: &mut TestCluster) {
         world.say(scan(serial, QUEUED));
     }
     done(world, 11);
-    // Cancelling the onboarding leaves the queued scans without a tenant.
+    // Cancelling the onboarding removes the tenant while its scans are still queued.
     world.cancel(&operation(10));
     done(world, 10);
 
@@ -359,7 +359,7 @@ fn schemas(world: &mut TestCluster) {
         let order = world.order(serial, &format!("shop-{serial}"), "vn", None);
         world.say(Command::CreateTenant(Create { channel: name(channel), target, ..order }));
     };
-    // Ignore the results: State remembers each answer, so refusals are as useful here as successes.
+    // Ignore the results. The log is meant to contain refused pushes as well as accepted pushes.
     for versions in ["a c", "a c", "a2 c", "a", "a b c", "a c d"] {
         let _ = world.push("a a2 b c s", shop(versions));
     }

@@ -60,7 +60,7 @@ fn a_restart_is_refused_while_an_agent_is_too_old() {
 }
 
 #[test]
-fn settings_need_cluster_version_9_and_stay_out_of_signed_records() {
+fn settings_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_keep() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_config("vn-1", &[]);
     let Some((_, StatementBody::Group(hosting))) =

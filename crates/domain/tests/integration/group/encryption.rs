@@ -168,7 +168,7 @@ fn moves_restores_clones_and_undeletes_obey_a_tenants_requirement() {
 }
 
 #[test]
-fn a_new_standby_is_held_back_only_until_it_first_reports_encrypted_disks() {
+fn a_new_standby_must_wait_only_until_its_first_report_of_encrypted_disks() {
     let mut world = cluster();
     let held = |world: &TestCluster, member: &str| {
         encryption::is_held_back(&world.state, &world.state.groups[&name("vn-1")], &name(member))

@@ -20,7 +20,8 @@ use crate::fixture::standbys::confirm_admission;
 use crate::fixture::{TestCluster, name};
 
 /// A cluster with two groups: Reeve runs eu-1 itself, and rds is external.
-/// The external group has the acting agent rds-1, the spare agent rds-2, and tenant 1.
+/// The external group holds tenant 1. Its "acting" agent rds-1 manages the server, and the spare agent rds-2 can take
+/// over.
 fn fleet() -> TestCluster {
     let mut world = founded();
     world.add_external("rds-1", "rds", "vn");
@@ -303,7 +304,7 @@ fn records(state: &State, agent: &str) -> Vec<Statement> {
 }
 
 #[test]
-fn after_a_restore_a_group_stays_external_and_marks_objects_with_the_old_cluster_id() {
+fn after_a_restore_of_the_registry_external_groups_keep_the_old_cluster_id() {
     let mut world = fleet();
     let with_group = world.state.clone();
     switch_to(&mut world, "rds-2").outcome.unwrap();

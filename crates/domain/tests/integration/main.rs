@@ -24,5 +24,5 @@ mod schema;
 mod stream;
 mod tenant;
 
-/// Where `gold` finds its files, relative to this crate.
+/// The folder of the golden files that the module `gold` reads. The path is relative to this crate.
 const GOLDEN_DIR: &str = "tests/golden";

@@ -36,7 +36,7 @@ use crate::fixture::{TestCluster, name};
 use crate::stream::cdc::{allow_loopback, announce_steps, create, own};
 
 const EXTERNAL: &str = "vn-2";
-/// Six migrations, because the fixture's tenants are at schema version 6.
+/// The versions of six migrations. The fixture's tenants are at schema version 6.
 const VERSIONS: &str = "1 2 3 4 5 6";
 
 /// Tenants 1 and 2 are on vn-1, which Reeve runs itself. vn-2 is external and empty. Their region archives WAL.
@@ -64,7 +64,7 @@ fn world(capabilities: &[&str]) -> TestCluster {
     world
 }
 
-/// Like `world`, with tenant 1 on the external group.
+/// Like `world()`, but with tenant 1 moved to the external group.
 fn moved(capabilities: &[&str]) -> TestCluster {
     let mut world = world(capabilities);
     let moving = start_move(&mut world, EXTERNAL).unwrap();
@@ -154,7 +154,7 @@ fn allow_large_objects(world: &mut TestCluster) -> Result<(), Refusal> {
     world.push(VERSIONS, push).map(drop)
 }
 
-/// A function that makes tenant 1 depend on a feature. It returns once the change has taken effect.
+/// A function that makes tenant 1 depend on a feature, and returns once that change has taken effect.
 type Need = fn(&mut TestCluster) -> Result<(), Refusal>;
 
 /// Each row has a function that makes tenant 1 depend on a feature, and then the feature itself. The third field is
@@ -287,7 +287,7 @@ fn an_external_server_cannot_be_configured() {
 }
 
 #[test]
-fn an_external_group_gets_dumps_and_needs_no_archive_even_if_its_store_archives_wal() {
+fn an_external_group_gets_dumps_instead_of_a_wal_archive_even_if_its_region_archives_wal() {
     let mut world = moved(&["pg_dump"]);
     let refusal = refusal_of(Feature::PointInTimeRestore);
     for point in [at(world.now), Point::LatestTime] {
@@ -357,7 +357,7 @@ fn a_stream_is_not_stopped_when_the_agent_cannot_detect_the_server_capabilities(
 }
 
 #[test]
-fn an_unusable_server_has_one_alert_with_the_agents_reason() {
+fn an_unusable_server_raises_one_alert_with_the_reason_that_the_agent_reported() {
     let mut world = moved(&["pg_dump"]);
     let group = world.state.groups.get_mut(&name(EXTERNAL)).unwrap();
     let spare = Member { name: name("spare"), status: MemberStatus::Down, ..group.members[0].clone() };

@@ -1,4 +1,5 @@
-//! Tests how damage in members' databases is recorded and cleared, and how healthy copies are protected.
+//! Tests how corruption ("damage") in a member's databases is recorded and cleared, and how the healthy copies of a
+//! damaged database are protected.
 
 use reeve_domain::backup;
 use reeve_domain::backup::restore::Point;
@@ -41,7 +42,7 @@ fn damage(world: &mut TestCluster, member: &str) {
 }
 
 /// Runs one round of the controller after vn-1 has reported `check` for tenant 1.
-/// Returns the details of the alerts of this kind.
+/// Returns the detail text of each alert of the given `kind`.
 fn round(world: &mut TestCluster, check: Option<Check>, kind: Kind) -> Vec<String> {
     let (mut reports, now) = (Reports::default(), Stamp(world.now));
     if let Some(check) = check {

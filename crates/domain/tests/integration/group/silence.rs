@@ -25,8 +25,8 @@ fn two_groups() -> TestCluster {
     world
 }
 
-/// Runs the detector for some rounds. In each round, the `beating` members send a heartbeat.
-/// Returns the members in `vn` that are then recorded as silent.
+/// Runs the silence detector `rounds` times. In each round, the members listed in `beating` send a heartbeat.
+/// Returns the members in region `vn` that are then recorded as silent.
 fn watch(
     world: &mut TestCluster,
     (detector, liveness): &mut (Detector, AgentLiveness),

@@ -59,12 +59,14 @@ fn act() -> impl Strategy<Value = ModelAction> {
     ]
 }
 
-/// A tenant's state in the model, including the progress and direction of its operation.
+/// A tenant's state in the model. It includes how far the tenant's operation has got, and whether that operation is
+/// being rolled back.
 #[derive(Clone, Debug, PartialEq)]
 enum TenantPhase {
     /// Onboarding, with the number of steps done out of seven.
     Coming(u32),
-    /// Rolling back an onboarding, with the number of steps left, including the final check that nothing remains.
+    /// An onboarding is being rolled back. Holds the number of steps left, which includes the final check for
+    /// leftovers.
     Going(u32),
     Active,
     Suspended,
@@ -81,7 +83,7 @@ enum TenantPhase {
     Rotated(Box<TenantPhase>, Rotation),
 }
 
-/// The progress of the rotation of a leaked password.
+/// The current step in rotating a leaked password.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rotation {
     Prepares,
@@ -95,7 +97,7 @@ struct Model {
     tenants: BTreeMap<String, TenantPhase>,
     operations: BTreeMap<OperationId, String>,
     fenced: [bool; 2],
-    /// Whether the instance in `vn` has an open critical finding.
+    /// Whether the server vn-1 has an open critical finding. If so, its tenants cannot be resumed.
     barred: bool,
     requests: BTreeMap<u8, u8>,
     /// The version of each tenant's password. A tenant without an entry has version 1.
@@ -453,7 +455,7 @@ fn compare(world: &TestCluster, model: &Model) {
     assert_eq!(placed, state.tenants.len(), "a placement is left over or missing");
 }
 
-/// Checks that each change has one audit record, and that the chain verifies.
+/// Checks that each change has one audit record, and that the records' hash chains are valid.
 fn check_audit(world: &TestCluster) {
     let mut verifiers: BTreeMap<String, Verifier> = BTreeMap::new();
     let mut revision = 0;

@@ -78,7 +78,7 @@ fn an_unrelated_name_or_id_is_not_mistaken_for_the_group_or_the_tenant() {
 }
 
 #[test]
-fn an_alert_names_the_tenant_of_its_finding_and_not_a_tenant_that_the_text_mentions() {
+fn an_alert_takes_its_tenant_from_the_finding_even_if_the_text_mentions_another_tenant() {
     let mut world = TestCluster::hospital();
     let found = ObservedFinding {
         rule: Rule::Grant,

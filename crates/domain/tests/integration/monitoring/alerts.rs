@@ -23,7 +23,7 @@ use crate::fixture::{ADMIN, TestCluster, name};
 
 const TERMS: AgeLimits = AgeLimits { credential_ms: 0 };
 
-/// A leader that evaluates alerts whenever the test advances time.
+/// Simulates the registry's leader, which evaluates the alerts whenever the test calls `after`.
 struct Leader {
     /// Whether agents keep sending heartbeats and completing isolation checks.
     is_beaten: bool,
@@ -116,7 +116,7 @@ fn raised(serial: usize, kind: Kind) -> RaisedAlert {
 }
 
 #[test]
-fn an_open_alert_gets_its_tenant_as_a_field_once_the_cluster_version_allows_it() {
+fn an_open_alert_gets_the_tenant_field_once_the_cluster_version_supports_that_field() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let tenant = Some(TenantId::from_random(1));
@@ -454,7 +454,7 @@ fn a_test_alert_is_delivered_like_any_other_and_resolves_by_itself() {
 }
 
 #[test]
-fn alert_changes_are_delivered_in_order_except_resolutions_from_before_the_first_delivery() {
+fn raised_and_resolved_alerts_are_delivered_in_order() {
     let mut world = TestCluster::hospital();
     let say = |world: &mut TestCluster, raised: Vec<RaisedAlert>, resolved: Vec<AlertId>| {
         world.say_as(Actor::Pilot, Command::ReportAlerts(ReportAlerts { raised, resolved }));
@@ -468,6 +468,7 @@ fn alert_changes_are_delivered_in_order_except_resolutions_from_before_the_first
     let [first, second, third] = [3, 1, 2].map(|serial| raised(serial, Kind::PostgresDown));
     say(&mut world, vec![first.clone()], Vec::new());
     say(&mut world, vec![second.clone()], vec![first.id()]);
+    // Until the first notification has been delivered, resolved alerts are skipped.
     assert_eq!(subjects(&world), ["g-1"]);
     say(&mut world, vec![third.clone()], Vec::new());
     assert_eq!(subjects(&world), ["g-1", "g-2"]);
@@ -538,7 +539,7 @@ fn alerts_are_bounded_and_the_most_severe_are_raised_first() {
 }
 
 #[test]
-fn a_groups_alert_uses_its_oldest_recently_measured_transaction_id() {
+fn a_groups_alert_shows_the_highest_transaction_id_age_among_recent_measurements() {
     let mut world = TestCluster::hospital();
     let mut leader = Leader::new();
     let [cho_ray, bach_mai, charite] = [1, 2, 3].map(TenantId::from_random);

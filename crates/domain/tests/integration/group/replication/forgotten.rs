@@ -1,5 +1,5 @@
 //! A restored registry does not know the members that joined a group after the registry's backup was taken. These
-//! tests check that it waits for such members before it elects a primary.
+//! tests check that the registry waits for these "forgotten" members before it elects a primary.
 
 use reeve_domain::cluster::registry_restore::RevisionBump;
 use reeve_domain::group::replication::commands::Action;

@@ -124,6 +124,7 @@ impl Scenario {
         self
     }
 
+    /// Makes `member` report that it is unhealthy, and that its WAL diverged at `lsn`.
     fn left_history(&mut self, member: &str, lsn: u64) -> &mut Scenario {
         self.seen.reports.get_mut(&name(member)).unwrap().left_history_at = Some(Lsn(lsn));
         self.failing(member)

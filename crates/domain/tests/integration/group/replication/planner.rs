@@ -90,8 +90,8 @@ fn an_election_promotes_a_member_that_has_every_acknowledged_commit() {
             "promote b with c",
         ),
         ("one report is not enough", |s| s.stopped("a").standby("b", 5), "missing c"),
-        ("the lease from a standby may be valid", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
-        ("the lease from the registry may be valid", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
+        ("a standby may have extended the primary's lease", |s| s.expire().quiet("b", 5).standby("c", 5), "LeaseValid"),
+        ("the registry may have extended the primary's lease", |s| s.quiet("b", 5).quiet("c", 5), "LeaseValid"),
         ("both leases have expired", |s| s.expire().quiet("b", 5).quiet("c", 5), "promote b with c"),
         ("no standby is known to have every commit", |s| s.standby("a", 7).standby("b", 5), "promote a with b"),
         ("a standby is about to report", |s| s.standby("a", 7).standby("b", 5).late("c"), "missing c"),
@@ -293,7 +293,7 @@ fn a_quorum_is_blocked_once_too_few_standbys_remain_to_acknowledge_a_commit() {
 }
 
 #[test]
-fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
+fn a_short_lease_applies_only_while_the_primary_is_known_to_use_it() {
     let chosen = || {
         let mut scenario = Scenario::new();
         for member in &mut scenario.group.members {
@@ -321,7 +321,7 @@ fn a_short_lease_counts_only_while_the_primary_is_known_to_use_it() {
             "promote b with c",
         ),
         (
-            "a longer lease counts at once",
+            "a longer lease applies without confirmation",
             |s| s.uses_lease(1_000).commit().lease(3_000).all_silent_for(1_010),
             "healthy",
         ),

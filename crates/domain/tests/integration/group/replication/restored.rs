@@ -51,7 +51,7 @@ fn the_election_begins_once_all_members_have_reported_in_any_order() {
     #[rustfmt::skip]
     check(restored, &[
         ("only the former primary is back", |s| s.stopped("a").expire(), "waits for b c r"),
-        ("a strict group may have changed its durability", |s| s.without_b().expire(), "waits for b"),
+        ("the group was strict in the backup, but may no longer be", |s| s.without_b().expire(), "waits for b"),
         (
             "the member in another region is absent",
             |s| s.stopped("a").stopped("b").stopped("c").expire(),

@@ -18,7 +18,8 @@ fn shown(world: &TestCluster) -> String {
     tenants.collect()
 }
 
-/// Reports each outcome for the operation's current step. Returns the admitted tenants after each report.
+/// Reports the outcomes one by one, each for the step that the operation has reached. Returns the admitted tenants
+/// after each report.
 fn after(world: &mut TestCluster, serial: u64, outcomes: &[Outcome]) -> Vec<String> {
     let report = |outcome: &Outcome| {
         world.report(&world.operation(serial), *outcome).unwrap();
@@ -57,7 +58,7 @@ fn a_tenant_has_hba_rules_from_the_step_that_adds_them_to_the_step_that_removes_
 }
 
 #[test]
-fn the_cached_and_the_computed_version_change_exactly_when_the_admission_changes() {
+fn the_admission_version_changes_exactly_when_the_admission_changes_with_or_without_the_cache() {
     let (mut state, mut cache, mut changes) = (State::default(), VersionCache::default(), 0);
     for entry in full_log::entries() {
         let before = state.clone();

@@ -1,4 +1,5 @@
-//! Tests how a change of a group's primary affects steps, checks, resolutions, placement and alerts.
+//! Tests how a change of a group's primary affects operations, isolation findings, tenants' endpoints, placement and
+//! alerts.
 
 use reeve_domain::access::principal::JoinKind;
 use reeve_domain::group::Endpoint;
@@ -75,7 +76,7 @@ fn a_step_interrupted_by_a_switchover_does_not_count_as_failed() {
 }
 
 #[test]
-fn watchers_learn_of_readable_standbys_of_the_election_and_of_the_new_primary() {
+fn watchers_are_notified_when_readable_standbys_change_and_during_a_failover() {
     fn first(applied: &Applied) -> Resolution {
         let mut resolutions = applied.events.iter().filter_map(|event| match event {
             Event::Resolves(resolution) => Some(Resolution::clone(resolution)),

@@ -16,8 +16,8 @@ fn world(has_standbys: bool) -> TestCluster {
     if has_standbys { world.with_standbys() } else { world }
 }
 
-/// Returns whether each tenant is served. Also checks that a tenant that is not served is marked as changing its
-/// primary.
+/// Returns whether each tenant is served. Also asserts that `is_changing_primary` is true exactly for the tenants that
+/// are not served.
 fn serving(world: &TestCluster) -> [bool; 2] {
     [1, 2].map(|serial| {
         let resolution = resolve::of(&world.state, &world.state.tenants[&TenantId::from_random(serial)]);
@@ -30,8 +30,8 @@ fn confirm(world: &mut TestCluster, agent: &str, revision: Revision) -> Applied 
     world.say_as(Actor::Pilot, confirm_admission(agent, revision))
 }
 
-/// Counts the events that notify watchers that a tenant is served. An event counts only if it carries the revision of
-/// the applied entry. With an older revision, the event would not replace a watcher's cached resolution.
+/// Counts the events that announce to watchers that a tenant is served. Ignores events whose revision is older than
+/// the applied entry, because such an event would not replace a watcher's cached resolution.
 fn announced(applied: &Applied) -> usize {
     let is_new =
         |event: &&Event| matches!(event, Event::Resolves(r) if r.serves() && r.modified == applied.revision);

@@ -1,4 +1,4 @@
-//! A group restart restarts the members one at a time.
+//! Tests that the members of a group are restarted one at a time.
 
 use reeve_domain::group::config::{Status, next_to_restart};
 use reeve_domain::group::replication::{Observation, Report, Role, StandbyStatus};
@@ -6,8 +6,8 @@ use reeve_domain::{Command, Epoch};
 
 use crate::fixture::{TestCluster, name};
 
-/// Returns the member to restart next, or an empty string. `standbys` gives whether vn-2 and vn-3 are streaming.
-/// `None` means that the standby's agent sends no reports.
+/// Returns the member to restart next, or an empty string. `standbys` has one entry each for vn-2 and vn-3. The entry
+/// is `Some(is_streaming)`, or `None` if that standby's agent sends no reports.
 fn next(world: &TestCluster, standbys: [Option<bool>; 2]) -> String {
     let report = |role| Report { epoch: Epoch(1), role, ..Report::default() };
     let (mut primary, mut seen) = (report(Role::Primary), Observation::default());

@@ -12,7 +12,8 @@ use crate::cluster::registry_restore::agent_records::merged;
 use crate::fixture::standbys::{elect, manage};
 use crate::fixture::{TestCluster, name};
 
-/// Returns the records that the registry would send from `state` to the agent of `member` in group vn-1.
+/// Returns the records of group vn-1 and its tenants that the registry would send to the agent of `member`. A restore
+/// merges the agents' records into the snapshot.
 fn records(state: &State, member: &str) -> Vec<Statement> {
     let group = &state.groups[&name("vn-1")];
     let tenants = state.placed[&group.name].iter().filter_map(|id| of_tenant(state, &group.name, id));
@@ -34,7 +35,7 @@ fn after_a_restore_no_standby_is_safe_until_the_primary_confirms_its_quorum() {
 }
 
 #[test]
-fn a_failover_after_the_snapshot_is_recovered_from_records_without_a_conflict() {
+fn a_restore_learns_of_a_failover_after_the_snapshot_from_the_agents_records() {
     let mut world = TestCluster::hospital();
     world.create(4, "hue", "vn", None);
     let single = world.state.clone();

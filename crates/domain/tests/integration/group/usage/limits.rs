@@ -1,4 +1,4 @@
-//! `tenant set`: regions, class, connection limit and quota.
+//! Tests how `tenant set` changes a tenant's allowed regions, class, connection limit and quota.
 
 use reeve_domain::backup;
 use reeve_domain::backup::restore::differences::Accept;
@@ -33,7 +33,7 @@ fn start_move(world: &mut TestCluster, to: &str) -> Result<OperationId, Refusal>
 }
 
 #[test]
-fn a_tenants_allowed_regions_must_include_a_moves_target_and_every_region_that_holds_its_data() {
+fn allowed_regions_must_include_the_target_of_a_move_and_every_region_with_the_tenants_data() {
     let mut world = archiving();
     let archived = report(&world, "vn-1", &[(1, 2)]);
     send(&mut world, archived);
@@ -59,7 +59,7 @@ fn a_tenants_allowed_regions_must_include_a_moves_target_and_every_region_that_h
 }
 
 #[test]
-fn a_region_cannot_be_disallowed_while_a_store_or_store_copy_in_it_holds_the_tenants_backups() {
+fn a_region_must_stay_allowed_while_it_holds_the_tenants_backups_or_copies_of_them() {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     allow(&mut world, "vn eu").unwrap();
@@ -91,7 +91,7 @@ fn a_tenant_can_become_dedicated_only_if_it_is_alone_on_its_group() {
 }
 
 #[test]
-fn a_refused_limit_rejects_the_whole_update() {
+fn nothing_is_updated_if_one_limit_is_refused() {
     let mut world = cluster();
     let connections = |limit| {
         let mut order = unchanged(1);

@@ -1,4 +1,4 @@
-//! Tests tenants' limits, and the decisions that the registry bases on agents' reports of disk space and load.
+//! Tests the limits of tenants, and how the registry acts on the disk space and load that agents report.
 
 mod limits;
 mod rebalance;

@@ -20,7 +20,8 @@ const DAY_MS: u64 = 86_400_000;
 const NOW: Stamp = Stamp(DAY_MS + 100_000);
 const MOVE: &str = "bach-mai to vn-2: vn-1 holds 20.0 GiB and vn-2 holds 0.0 MiB; this moves 10.0 GiB";
 
-/// vn-1 has cho-ray and bach-mai, vn-2 is empty, and eu-1 has charite. Each tenant has 10 GiB.
+/// Group vn-1 has the tenants cho-ray and bach-mai, vn-2 is empty, and eu-1 has the tenant charite. Each tenant's
+/// database has 10 GiB.
 struct Fleet {
     world: TestCluster,
     request: Request,
@@ -119,7 +120,7 @@ fn an_unhealthy_tenant_stays_and_the_plan_says_why() {
 }
 
 #[test]
-fn a_tenant_whose_last_move_failed_stays_for_a_day() {
+fn a_tenant_is_not_moved_for_a_day_after_a_failed_move() {
     let mut fleet = Fleet::new();
     fleet.request.excluded.insert(tenant(2));
     let start = |operation| backup::Command::Move(order(operation, Options::default()));

@@ -1,4 +1,4 @@
-//! Tests the search for a rebalance's moves, using plain numbers instead of State.
+//! Tests the search that chooses which tenants a rebalance moves. The tests use plain numbers instead of `State`.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ fn after<'a>(tenants: &[Tenant<'a>], found: &Found) -> Vec<Tenant<'a>> {
 }
 
 #[test]
-fn few_moves_even_out_size_and_load() {
+fn size_and_load_are_balanced_with_few_moves() {
     for (why, fleet, expected) in [
         ("the groups are already even", "10 10 | 20", ""),
         ("the difference is within the tolerance", "50 45 5 | 85", ""),

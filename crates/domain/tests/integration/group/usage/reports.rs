@@ -43,7 +43,7 @@ fn load_of(report: &mut Report, number: u64) -> &mut Load {
 }
 
 #[test]
-fn a_disks_level_depends_on_its_free_space_and_its_forecast() {
+fn a_disks_warning_level_depends_on_its_free_space_and_on_how_soon_it_will_be_full() {
     for (free_gib, full_in_h, level) in [
         (60, Some(1), Level::Ok),
         (40, Some(30), Level::Ok),
@@ -73,7 +73,8 @@ fn the_forecast_is_based_on_the_last_hour() {
     assert_eq!(forecast(1_000, enlarged), Some(9_000));
 }
 
-/// Commits the shortages that the leader would derive from `reports`. Returns why vn-1 gets no new tenant, or "".
+/// Commits the shortages that the registry's leader would derive from `reports`. Returns the reason why vn-1 cannot
+/// take a new tenant, or an empty string if it can.
 fn obstacle(world: &mut TestCluster, reports: &Reports) -> String {
     for report in shortage::plan(&world.state, reports, NOW) {
         world.say(Command::Usage(Order::ReportShortage(report))).outcome.unwrap();

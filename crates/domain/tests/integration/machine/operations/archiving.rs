@@ -16,19 +16,19 @@ fn scan(world: &mut TestCluster, serial: u64) {
     world.say(Command::ScanTenant(order)).outcome.unwrap();
 }
 
-/// Finishes an operation, and returns the change that ended it.
+/// Reports every step of an operation as done. Returns the result of applying the last report.
 fn finish(world: &mut TestCluster, serial: u64) -> Applied {
     let id = OperationId::from_random(serial);
     std::iter::from_fn(|| world.report(&id, Outcome::Done)).last().unwrap()
 }
 
-/// If one change both ends and archives an operation, watchers get no event for that operation. This quirk must stay.
+/// If one log entry both ends and archives an operation, watchers get no event for it. This quirk must stay.
 /// Every release has it, and nodes that run different releases must produce the same events.
 #[test]
-fn an_operation_archived_by_the_change_that_ends_it_has_no_event() {
+fn an_operation_has_no_event_if_one_log_entry_both_ends_and_archives_it() {
     let mut world = TestCluster::hospital();
-    // The clock does not advance after this, so all operations below end at the same time. Such ties are archived in
-    // order of id, lowest first.
+    // The clock does not advance after this, so all operations below end at the same time. Operations with the same
+    // end time are archived in order of id, lowest first.
     world.now += 1;
     for serial in (1_000..).take(ENDED_MAX) {
         scan(&mut world, serial);
@@ -39,7 +39,7 @@ fn an_operation_archived_by_the_change_that_ends_it_has_no_event() {
     scan(&mut world, 4);
     scan(&mut world, 9_001);
 
-    // Deleting the tenant ends both scans in the same change.
+    // The log entry that finishes the tenant's deletion also ends both scans.
     let last = finish(&mut world, 9_000);
     assert!(last.retired.iter().any(|left| left.id == lowest && left.ended.is_some()));
     assert_eq!(world.state.ended.len(), ENDED_MAX);

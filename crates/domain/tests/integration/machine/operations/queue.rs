@@ -109,7 +109,7 @@ fn a_queued_operation_that_is_no_longer_possible_ends_with_a_reason() {
 }
 
 #[test]
-fn a_later_operation_does_not_overtake_one_that_waits_for_its_server() {
+fn a_tenant_is_busy_even_while_its_operation_is_waiting_for_the_server() {
     let mut world = TestCluster::with_regions(&["vn"]);
     served(&mut world, 1, "vn");
     served(&mut world, 2, "vn");
@@ -228,7 +228,7 @@ fn a_rotation_that_waits_for_clients_does_not_count_towards_the_limit() {
 }
 
 #[test]
-fn the_rotation_of_a_leaked_password_starts_first_and_a_cancelled_rotation_discards_its_new_password() {
+fn a_leaked_password_is_rotated_first_and_cancelling_a_rotation_discards_the_new_password() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -290,7 +290,7 @@ fn a_queued_deletion_leaves_the_tenant_served_and_can_be_cancelled() {
     world.cancel(&world.operation(12)).outcome.unwrap();
     assert_eq!((status(&world, 12), life(&world, 2)), (Status::Undone, "suspended"));
 
-    // Cancelling a deletion that is queued behind another operation does not release that operation's tenant lock.
+    // Scan 11 has locked tenant 1. Queueing and then cancelling a deletion of that tenant must not release the lock.
     let tenant = TenantId::from_random(1);
     let order = |serial| reeve_domain::tenant::Delete {
         tenant: TenantId::from_random(1),
@@ -341,7 +341,7 @@ fn operations_with_the_same_timestamp_start_in_log_order() {
 }
 
 #[test]
-fn an_operation_inherits_the_priority_of_one_queued_behind_it() {
+fn an_operation_inherits_the_priority_of_a_later_operation_on_the_same_tenant() {
     let mut world = TestCluster::with_regions(&["vn"]);
     for serial in 1..=3 {
         served(&mut world, serial, "vn");
@@ -416,7 +416,7 @@ fn a_registry_restore_cancels_queued_deletions_and_scans() {
 }
 
 #[test]
-fn a_regions_limit_does_not_count_operations_on_silent_agents() {
+fn operations_on_silent_agents_do_not_count_towards_the_regions_limit() {
     let mut world = TestCluster::with_regions(&["vn", "eu"]);
     world.enrol("vn-2", "vn");
     world.up("vn-2", true);

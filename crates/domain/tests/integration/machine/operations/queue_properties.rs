@@ -1,4 +1,4 @@
-//! Property tests of the queue, with random requests, reports, cancellations and limits.
+//! Property tests of the queue of operations, with random requests, reports, cancellations and limits.
 //!
 //! The tests check that no operation stays queued if it could start, that no tenant has two running operations, that
 //! no limit is exceeded, and that all operations finish.

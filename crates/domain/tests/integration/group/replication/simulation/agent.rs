@@ -1,6 +1,7 @@
 //! A model of one host: its agent, the guard that kills a primary whose lease has expired, and their files.
 //!
-//! The agent takes one small step at a time, so that a fault can occur between any two steps.
+//! The agent takes one small step at a time, so that a fault can occur between any two steps. In this file, the
+//! "leader" is the group's primary, or the member that is being promoted to primary.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +80,7 @@ struct Supervision {
     heartbeats: Vec<(u64, usize)>,
     /// For each standby: the last time at which it had flushed the newest heartbeat.
     current_at: [Option<u64>; HOSTS],
-    /// The WAL length that a new quorum must flush before the agent reports that quorum as confirmed.
+    /// The agent reports a new quorum as confirmed once the quorum's standbys have flushed the WAL up to this length.
     marker: Option<usize>,
     confirmed: Option<Revision>,
 }
@@ -89,7 +90,7 @@ impl Host {
         self.agent.topology.as_ref()?.leader
     }
 
-    /// Kills a primary whose lease has expired. The modelled guard acts at the last moment that the protocol allows.
+    /// Kills a primary whose lease has expired. In this model, the guard acts as late as the protocol allows.
     pub fn run_guard(&mut self) {
         let is_expired = self.is_guard_armed && self.now >= self.deadline;
         if is_expired && self.bug != Some(Bug::IgnoresLease) && self.postgres.primary().is_some() {

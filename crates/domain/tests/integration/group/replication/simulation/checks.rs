@@ -38,8 +38,9 @@ impl Commit {
 impl World {
     /// Checks that at most one member accepts writes.
     ///
-    /// If a guard is late, its primary keeps running after the lease has expired. Such a primary counts as a writer
-    /// only if a quorum of standbys streams from it. Without a quorum, it cannot commit.
+    /// Each host has a guard that kills the primary when its lease expires. If the guard is late, the primary keeps
+    /// running. Such a primary counts as a writer only if a quorum of standbys streams from it, because it cannot
+    /// commit otherwise.
     pub fn check_one_writer(&self) -> Result<(), Violation> {
         let mut writers = (0..HOSTS).filter(|index| {
             self.hosts[*index].postgres.primary().is_some_and(|primary| {

@@ -18,7 +18,8 @@ pub struct Faults {
     /// Until this time, the host is powered off or frozen. The registry's entry means that the registry has no quorum.
     pub host_stopped_until: [u64; HOSTS + 1],
     pub agent_down_until: [u64; HOSTS],
-    /// The guard does not run until this time. After a host thaws, PostgreSQL may run before its guard does.
+    /// Until this time, the host's guard cannot kill a primary whose lease has expired. This models a frozen host that
+    /// resumes PostgreSQL before it resumes the guard.
     pub guard_late_until: [u64; HOSTS],
     /// Network cuts, indexed by sender and then by receiver.
     pub cut_until: [[u64; HOSTS + 1]; HOSTS + 1],
@@ -37,7 +38,8 @@ impl Faults {
 }
 
 impl World {
-    /// May inject one fault. Faults are likelier while the primary or the quorum changes, and tend to hit the leader.
+    /// Sometimes injects one fault. Faults are likelier while the primary or the quorum is changing. They most often
+    /// hit the primary, or the member that is being promoted.
     pub fn inject_fault(&mut self) {
         self.fail_over_unreachable_primary();
         let replication = &self.registry.replication;

@@ -56,7 +56,7 @@ pub struct Primary {
     pub flushed: [Option<usize>; HOSTS],
     /// The positions of commits that are not acknowledged yet.
     pub waiting: Vec<usize>,
-    /// An operator forced a failover without stopping this primary.
+    /// True if an operator forced a failover without stopping this primary.
     pub is_overruled: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Advances time, and carries reports, answers, WAL and commits between the hosts.
+//! The main loop of the failover simulation. It advances time, delivers messages between the agents and the registry,
+//! streams WAL, and simulates clients' commits.
 
 use reeve_domain::group::replication::commands::Action;
 use reeve_domain::group::replication::{Durability, Report};
@@ -261,7 +262,7 @@ impl World {
         }
     }
 
-    /// Clients write to every member that admits them.
+    /// Simulates one client write on every member that admits clients.
     fn write(&mut self) {
         for index in 0..HOSTS {
             if !(self.admits_tenants(index) && self.is_postgres_running(index)) {

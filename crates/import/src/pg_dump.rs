@@ -20,8 +20,8 @@ impl PgDump {
         // Quote all names, because the tenant's server may run a later major version that reserves more words.
         command.args(["--format=custom", "--compress=0", "--quote-all-identifiers", "--dbname", url]);
         if let Some(id) = snapshot {
-            // With a snapshot, the import also replicates later changes, and the server converts those changes to
-            // UTF-8. Have the server convert the dump's rows too.
+            // A snapshot is given only if the import will also replicate later changes. The server converts those
+            // changes to UTF-8, so have it convert the dump's rows in the same way.
             command.args(["--snapshot", id, "--encoding=UTF8", "--no-password"]);
             command.env("PGAPPNAME", APPLICATION_NAME);
         }

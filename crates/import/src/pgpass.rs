@@ -13,7 +13,7 @@ const DEFAULT_SOCKET_FOLDERS: [&str; 3] = ["/var/run/postgresql", "/run/postgres
 /// The text of a password file.
 pub struct PasswordFile(Zeroizing<String>);
 
-/// libpq ignores a password file that other users can access.
+/// The error for a password file that other users can access. libpq ignores such a file too.
 #[derive(Debug, thiserror::Error)]
 #[error("other users can access it")]
 pub struct NotPrivate;

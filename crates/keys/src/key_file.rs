@@ -12,10 +12,11 @@ use crate::{Error, RecoveryKey, RootKey, secret_from_hex};
 
 const RECOVERY_HEADER: &str = "# Reeve recovery key. It opens its cluster's backups: keep it offline.\n";
 
-/// The content of a key file: the keys or the provider that can open a key ring.
+/// The content of a key file. It holds keys that decrypt a key ring, or names a provider (such as Vault) that can
+/// decrypt the ring.
 #[derive(Clone, Default)]
 pub struct KeyFile {
-    /// The keys of file providers, starting with the cluster's first root key.
+    /// Root keys, as used by the `file` provider. The cluster's first root key comes first.
     pub(crate) roots: Vec<RootKey>,
     /// Recovery keys, newest first.
     pub(crate) recovery: Vec<RecoveryKey>,

@@ -1,6 +1,8 @@
 //! Holds the keys that a process has decrypted, and looks them up by id.
 //!
-//! A `Ring` is an encrypted set of keys. To "open" a ring means to decrypt it.
+//! A `Ring` is an encrypted set of keys. To "open" a ring means to decrypt it. That normally needs the ring's
+//! provider: a key file, Vault or AWS KMS. During a key change, the new ring is "pending" until it becomes the
+//! "active" ring.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -111,7 +113,7 @@ impl KeyRing {
         KeyRing::load(KeyFile::read(path)?, None, None)
     }
 
-    /// Checks that a starting node could open a ring without a recovery key. It calls the provider.
+    /// Checks that a node could open `ring` at startup without a recovery key. Calls the provider.
     pub fn check_provider(mut file: KeyFile, ring: &Ring) -> Result<(), Error> {
         let Err(error) = provider::unwrap_key(&ring.provider, &file.roots, &ring.wrapped_key) else {
             return Ok(());
@@ -138,8 +140,8 @@ impl KeyRing {
         self.inner.read().key(id).is_some()
     }
 
-    /// Decrypts a ring. First tries the keys in the key file. Then tries these providers in order: the key file's
-    /// provider, the active ring's provider, and `trusted`.
+    /// Decrypts a ring. First tries the keys in the key file. Then tries the key file's provider, the active ring's
+    /// provider and `trusted`, in that order.
     ///
     /// `ring.provider` is not tried unless the caller passes it as `trusted`. A ring from a backup store is not
     /// authenticated yet, so its provider could have an attacker's address. Calling that address would send the
@@ -184,7 +186,7 @@ impl KeyRing {
         }
     }
 
-    /// Adds the keys of a ring that came with a backup. It may call the provider.
+    /// Opens a ring that came with a backup, and adds its keys. May call the provider.
     pub fn learn(&self, ring: &Ring) -> Result<(), Error> {
         let (mut failures, digest) = (self.failures.lock(), digest::of(ring));
         if self.body_of(ring).is_some() {
@@ -211,7 +213,8 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Encrypts with this ring from now on. It calls the provider only if the ring has not been opened before.
+    /// Makes `ring` the active ring, whose keys encrypt all new secrets. Calls the provider only if the ring has not
+    /// been opened before.
     pub fn activate(&self, ring: &Arc<Ring>) -> Result<(), Error> {
         let body = match self.body_of(ring) {
             Some(body) => body,
@@ -238,7 +241,7 @@ impl KeyRing {
         inner.file.recovery.clear();
     }
 
-    /// Makes the next ring. It calls the new ring's provider twice: to encrypt the ring's key, and to check that the
+    /// Builds the next ring. Calls the new ring's provider twice: to encrypt the ring's key, and to check that the
     /// result can be decrypted.
     pub fn next(&self, generation: u64, now: Stamp, edit: Edit) -> Result<Ring, Error> {
         let (active, roots) = {

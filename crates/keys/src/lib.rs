@@ -3,7 +3,7 @@
 //! ```text
 //! file, Vault or KMS ─┬─► ring ─┬─► root keys ──► secrets, nodes' data keys, registry backups, tenants' key objects
 //! recovery key ───────┘         ├─► WAL keys ───► the passphrases of WAL archives
-//!                               └─► backup keys ► tenants' later backup keys
+//!                               └─► backup keys ► tenants' backup keys after the first one
 //! ```
 //! Only `provider::read_secret` is async. A function that calls a provider can block for a few seconds. The
 //! documentation of each such function says that it calls the provider.
@@ -55,7 +55,7 @@ pub enum Error {
     /// Other users can read the key file.
     #[error("{} can be read by others; set its mode to 0600", .0.display())]
     TooOpen(PathBuf),
-    /// The wrapped key belongs to another root key, cluster or node.
+    /// The wrapped key was encrypted with another root key, or for another cluster or node.
     #[error("{} cannot be decrypted: it is damaged, or was encrypted with another root key or for another \
          node; use the original root key, or run `rejoin`", .0.display())]
     WrongRoot(PathBuf),

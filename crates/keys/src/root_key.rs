@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_opens_only_with_its_own_aad_and_key() {
+    fn decrypting_a_secret_needs_the_same_aad_and_key() {
         let root = RootKey::new(&[3; 32]);
         let sealed = root.seal("credential/t_1/a/1", b"secret").unwrap();
         assert_eq!(root.open(&sealed, "credential/t_1/a/1").unwrap().as_slice(), b"secret");

@@ -5,8 +5,8 @@
 //! afterwards:                       "ring DIGEST\n", then JSON with the ring, a key id and the envelope
 //! ```
 //! The envelope is the encrypted list of the tenant's keys, oldest first. An object in the second format includes the
-//! key ring that it was encrypted with. To decrypt the object, a reader therefore needs only the provider or the
-//! recovery key. This is true even in the middle of a key rotation.
+//! key ring that it was encrypted with. A reader therefore needs only the ring's provider (such as Vault) or the
+//! recovery key, even in the middle of a key rotation.
 
 use reeve_domain::backup::key_aad;
 use reeve_domain::cluster::keys::{Kind, Ring};
@@ -92,8 +92,8 @@ fn stored_keys(keys: &KeyRing, tenant: &TenantId, object: &[u8]) -> Result<Vec<S
     Ok(plain.chunks(32).filter_map(secret).collect())
 }
 
-/// Adds one tenant key for each backup key in the ring. The added keys are derived rather than random. If two agents
-/// write the same object concurrently, both therefore write the same keys.
+/// Adds one tenant key for each backup key in the ring. The added keys are derived rather than random, so that two
+/// agents that write the same object concurrently produce the same keys.
 fn with_derived(keys: &KeyRing, mut stored: Vec<Secret>) -> Result<Vec<Secret>, Error> {
     let (Some(ring), Some(first)) = (keys.ring(), stored.first()) else {
         return Ok(stored);

@@ -194,8 +194,8 @@ impl Changes {
     fn of(subject: &Arc<dyn Subject>, tenants: u64) -> Changes {
         let ended = Arc::new(AtomicBool::new(false));
         let (subject, is_over) = (subject.clone(), ended.clone());
-        // Send a change first. The leases of the client's cached entries may have expired while the watch was idle,
-        // and the change renews them.
+        // The client's cached entries expire if its watch stream stays idle. Send a change first to make them valid
+        // again.
         subject.change(0);
         let thread = thread::spawn(move || {
             let mut changes = 0;

@@ -49,8 +49,8 @@ impl Load {
     }
 }
 
-/// Runs the workers and returns their results. `caller` is called once for each worker, and returns the function that
-/// makes that worker's calls. That function receives the number of the call, starting at 0.
+/// Runs the workers and returns their results. `caller` is a factory that runs once for each worker and returns a
+/// closure. The worker runs that closure to make each call, and passes it the call's number, starting at 0.
 pub async fn drive<M, C, F>(load: &Load, mut caller: M) -> Tally
 where
     M: FnMut(usize) -> C,
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_response_counts_against_the_calls_it_delayed() {
+    async fn slow_response_raises_the_latency_of_the_calls_that_it_delayed() {
         let five = Load { calls_max: Some(5), ..load(1_000) };
         let slow = drive(&five, |_| {
             |_| async {

@@ -1,4 +1,4 @@
-//! Connects to the nodes under load and lists their tenants.
+//! Connects to the registry nodes that the load test calls, and lists their tenants.
 
 use reeve_client::v1::tenant::State;
 use reeve_client::{

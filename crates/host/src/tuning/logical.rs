@@ -19,10 +19,11 @@ pub(crate) const STREAMS_FILE: &str = "logical-wal";
 /// A file in the data directory of an instance that always uses `wal_level = logical`. Clones, rewinds and base backups
 /// copy the file, so a standby has its primary's level from its first start.
 const MARKER: &str = "reeve_logical_wal";
-/// How many replication slots and WAL senders are configured in addition to one per stream. PostgreSQL's default is
-/// 10. The number is doubled because a stream's old WAL sender may still be running when its new one starts.
+/// How many replication slots and WAL senders are configured in addition to one per stream. This is twice PostgreSQL's
+/// default of 10, because a stream's old WAL sender may still be running when its new one starts.
 const RESERVED: usize = 20;
-/// Sizes the lock table that all sessions share. A migration that creates 2,000 tables holds 26,000 locks.
+/// The value of `max_locks_per_transaction`, which sizes the lock table that all sessions share. The table must be
+/// large: a migration that creates 2,000 tables holds 26,000 locks.
 const LOCKS_PER_TRANSACTION: u32 = 256;
 /// The bytes of a slot's `state` file that hold the OID of the slot's database. The OID is 0 for a physical slot.
 const DATABASE_BYTES: std::ops::Range<usize> = 80..84;

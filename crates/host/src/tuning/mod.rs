@@ -68,8 +68,8 @@ impl Tuning {
         values
     }
 
-    /// Call before each start of the postmaster. If the settings have changed since the last successful start, records
-    /// this start as an `Attempt`.
+    /// Records the next start as an `Attempt` if the settings have changed since the last successful start. Call this
+    /// before each start of the postmaster.
     pub(crate) fn prepare_start(&self) {
         let length = fs::metadata(self.installation.startup_log()).map_or(0, |file| file.len());
         self.output_offset.store(length, Ordering::SeqCst);

@@ -39,8 +39,8 @@ pub(crate) struct StoredSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rejection {
-    /// The revision of the rejected value. `None` means that the setting's removal was rejected, because PostgreSQL
-    /// does not start without the setting.
+    /// The revision of the rejected value. `None` means that the rejected change was the removal of the setting. A
+    /// removal is rejected if PostgreSQL does not start without the setting.
     pub revision: Option<Revision>,
     pub message: String,
 }

@@ -43,8 +43,8 @@ pub(super) fn copy_custom(
             writer.end()?;
         }
     }
-    // Read the rest of the stream, because a failure of pg_dump or gzip is reported only at its end. Discard these
-    // bytes: `pg_dump > FILE` may append a second table of contents.
+    // Read the rest of the stream, because a failure of pg_dump or gzip shows only at the end of the stream. Leftover
+    // bytes are not an error: `pg_dump > FILE` may append a second table of contents.
     io::copy(&mut source.reader, &mut io::sink()).map(drop)
 }
 
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_line_outside_quotes_begins_an_insert() {
+    fn insert_text_inside_a_quoted_string_does_not_get_a_schema() {
         let rows = |schema: &str| {
             let insert = format!("INSERT INTO {schema}\"it's\" VALUES");
             format!("{insert} ('a\nINSERT INTO b \"\n''c');\n{insert} (1);\n")

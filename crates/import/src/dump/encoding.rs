@@ -78,9 +78,9 @@ impl Encoding {
         }
     }
 
-    /// Whether to check for rows that are in UTF-8 instead of this encoding. A SQL_ASCII database often mixes
-    /// encodings in this way. The check works for the Western encodings, because their non-ASCII text is almost never
-    /// valid UTF-8 by chance.
+    /// Whether `decode` should refuse rows that are already in UTF-8. A SQL_ASCII database often mixes UTF-8 with
+    /// another encoding. The check is used only for the Western encodings, because their non-ASCII text is almost
+    /// never valid UTF-8 by chance.
     fn may_be_mixed(self) -> bool {
         self.is_given && ["LATIN1", "LATIN9", "WIN1252"].contains(&self.name)
     }

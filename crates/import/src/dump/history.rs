@@ -15,8 +15,9 @@ impl Dump {
     /// table. The name is needed only if it differs from the migration tool's default.
     ///
     /// A custom archive is read as a stream, which cannot be rewound. Its history is therefore read from a second
-    /// dump. `again` receives the schema and name of each history table, and opens a dump that contains at least those
-    /// tables. If `again` returns `None`, the history stays at its original position in the dump.
+    /// dump, which the callback `again` opens. The callback receives the schema and name of each history table, and
+    /// the second dump must contain at least those tables. If the callback returns `None`, the history is not read in
+    /// advance.
     pub(super) fn read_history(
         &mut self,
         table: &str,

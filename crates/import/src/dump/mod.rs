@@ -130,8 +130,8 @@ impl Dump {
         self.write_rows_of(None, out)
     }
 
-    /// Reads the whole dump, and returns an archive in which only the migration history table has rows. That table is
-    /// named `table`, or has the default name of a migration tool.
+    /// Reads the whole dump, and returns an archive in which only the migration history table has rows. A table counts
+    /// as a history table if it is named `table`, or has a name that a migration tool uses by default.
     pub fn without_rows(self, table: &str) -> io::Result<Vec<u8>> {
         let histories = history::history_entries(&self.entries, table);
         let mut archive = Vec::new();

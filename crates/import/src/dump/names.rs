@@ -1,4 +1,5 @@
-//! Qualifies table names in statements with their schema. Until 2018, pg_dump relied on the `search_path` instead.
+//! Adds the schema to the table names in a dump's statements. Until 2018, pg_dump left the schema out and relied on
+//! the `search_path`.
 
 use reeve_schema::lexer::Class;
 

@@ -11,8 +11,8 @@ use super::toc::{DATA, Entry, POST_DATA, PRE_DATA};
 use super::writer::{LARGE_OBJECTS_BLOCK, ROWS_BLOCK, Writer};
 use super::{Encoding, invalid, names};
 
-/// Statements that are left out of the archive. Most of them either only configure psql's session, or are issued by
-/// `pg_restore` itself.
+/// Statements that are left out of the archive. Most of them only configure psql's session, or repeat something that
+/// `pg_restore` does anyway.
 const SKIPPED: &str = "begin|commit|analyze|vacuum|\
     start transaction|reset|set session authorization|set role|set statement_timeout|\
     set lock_timeout|set idle_in_transaction_session_timeout|set transaction_timeout|set check_function_bodies|\
@@ -379,8 +379,8 @@ fn heading(comment: &str) -> Option<Entry> {
     })
 }
 
-/// pg_dump's name for the kind of object that a statement defines. `None` if the statement only changes an earlier
-/// definition.
+/// The kind of object that a statement defines, spelled as in pg_dump, such as `FK CONSTRAINT`. `None` if the
+/// statement only changes an earlier definition.
 fn kind_of(words: &Words<'_>) -> Option<String> {
     const ALTERED: [(&str, &str); 6] = [
         ("foreign key", "FK CONSTRAINT"),
@@ -416,7 +416,8 @@ fn in_sections(mut entries: Vec<Entry>) -> Vec<Entry> {
             _ if is_data(entry) => DATA,
             kind if AFTER_ROWS.split('|').any(|late| late == kind) => POST_DATA,
             "TABLE" | "SEQUENCE" | "BLOB" => PRE_DATA,
-            // pg_dump postpones a definition that needs an index or a constraint.
+            // pg_dump moves a definition to the post-data section if it depends on an index or a constraint. Keep
+            // such a definition there.
             kind if previous == POST_DATA && (kind == "COMMENT" || Some(index) > last_rows) => POST_DATA,
             _ => PRE_DATA,
         };

@@ -23,8 +23,8 @@ pub struct Properties {
 }
 
 impl Properties {
-    /// `locale` and `settings` come from the command line, and override the values in the dump. A setting with an
-    /// empty value is removed.
+    /// `locale` and `settings` come from the command line, and override the values in the dump. An empty value in
+    /// `settings` removes that setting.
     pub fn of(dump: &Dump, locale: Option<&str>, settings: &[(String, String)]) -> Properties {
         let mut found = Properties::default();
         let of_kind = |kind: &'static str| dump.entries.iter().filter(move |entry| entry.kind == kind);

@@ -22,7 +22,7 @@ pub(super) enum Item {
 
 pub(super) struct Script {
     reader: Reader,
-    /// Whether lines end with CR LF. This happens when a program or a file transfer has converted the line endings.
+    /// Whether lines end with CR LF, because a program or a file transfer has converted the line endings.
     /// `None` until the first line has been read.
     has_crlf: Option<bool>,
     raw: Vec<u8>,

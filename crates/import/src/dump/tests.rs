@@ -242,7 +242,7 @@ fn text_is_converted_and_errors_name_the_tables_with_invalid_bytes() {
         ("LATIN1", Some("iso-8859-1"), b"\xc3\xbc", "Ã¼"),
         ("SQL_ASCII", Some("windows-1252"), b"gr\xfcn\x80", "grün€"),
         ("SQL_ASCII", None, "grün".as_bytes(), "grün"),
-        // The second byte is a backslash in ASCII.
+        // The second byte of this character is the same as an ASCII backslash.
         ("SJIS", None, b"\x95\x5c", "表"),
     ] {
         let archive = written(open(dump(declared, row), given)).unwrap();
@@ -263,7 +263,7 @@ fn text_is_converted_and_errors_name_the_tables_with_invalid_bytes() {
 }
 
 #[test]
-fn the_locale_and_settings_are_kept_or_warned_about() {
+fn the_locale_and_each_setting_are_kept_or_cause_a_warning() {
     for name in ["18.sql", "18.dump"] {
         let dump = Dump::of_path(&fixture(name), None).unwrap();
         let found = Properties::of(&dump, None, &[]);

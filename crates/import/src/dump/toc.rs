@@ -134,7 +134,7 @@ pub(super) fn write(out: &mut dyn Write, entries: &[Entry]) -> io::Result<()> {
     let names_schemas = entries.iter().any(|entry| entry.kind == "SEARCHPATH");
     out.write_all(b"PGDMP")?;
     out.write_all(&[1, WRITTEN_VERSION, 0, 4, 8, CUSTOM_FORMAT])?;
-    // The first number means no compression. The others set the creation time to 2 January 2000.
+    // The first 0 turns compression off. The remaining numbers set the creation time to 2 January 2000.
     for number in [0, 0, 0, 0, 2, 0, 100, 0] {
         put_int(out, number)?;
     }

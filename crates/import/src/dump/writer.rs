@@ -19,7 +19,7 @@ pub(super) struct Writer<'a> {
     invalid: Vec<InvalidRows>,
     /// Rows that are collected in memory instead of being written, by entry id. See [`Writer::set_aside`].
     aside: BTreeMap<i64, Vec<u8>>,
-    /// The entry in `aside` whose block is open.
+    /// The id of the current block's entry, if that entry's rows are being collected in `aside`.
     current_aside: Option<i64>,
     /// If set, only these entries keep their rows. All other entries get empty blocks.
     pub(super) only: Option<Vec<i64>>,

@@ -15,16 +15,15 @@ use tokio::time::{Instant, sleep};
 use super::FollowError;
 use super::source::{Foreign, refused};
 
-/// Finds other databases to connect to. PostgreSQL does not let a session disallow connections to its own database.
+/// Finds other databases to connect to. The source must be closed from another database, because PostgreSQL does not
+/// let a session set `ALLOW_CONNECTIONS false` on its own database.
 const OTHER_DATABASES: &str = "SELECT datname::text FROM pg_database WHERE datallowconn \
     AND datname <> current_database() AND has_database_privilege(oid, 'CONNECT') \
     ORDER BY datname <> 'postgres', datistemplate, datname LIMIT 5";
 const READ_ONLY: &str = "SELECT split_part(setting, '=', 2) FROM pg_db_role_setting s, unnest(setconfig) AS setting, \
     pg_database d WHERE d.oid = s.setdatabase AND datname = $1 AND setrole = 0 \
     AND starts_with(setting, 'default_transaction_read_only=')";
-/// Lists the sessions that could write to the database `$1`. The first three columns are the session's pid, its role,
-/// and whether that role is a superuser. The last two say whether the importing role can see the session's
-/// transaction, and whether the importing role may end the session.
+/// Lists the sessions that could write to the database `$1`. The columns match the fields of [`Backend`].
 ///
 /// The join on `pg_roles` leaves out autovacuum workers, which have no role. The WAL senders of replication slots are
 /// left out too, so that they keep running and deliver the last changes.
@@ -43,7 +42,9 @@ pub(super) struct Backend {
     pid: i32,
     pub(super) role: String,
     pub(super) is_superuser: bool,
+    /// Whether the importing role can see the session's transaction.
     pub(super) is_visible: bool,
+    /// Whether the importing role may terminate the session.
     pub(super) can_be_ended: bool,
 }
 

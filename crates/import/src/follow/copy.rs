@@ -33,10 +33,11 @@ const ROUNDS_PER_SCHEMA_CHECK: u64 = 5;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
 const SNAPSHOT_ATTEMPTS: u32 = 10;
-/// The time limit for each step that runs after the switch. The source is closed during these steps.
+/// The time limit for each of the operation's steps after the import has closed the source.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Whether one of the import's sessions is blocked by a statement that is itself waiting for the session with pid `$2`.
+/// Detects the deadlock that `Run::deadlock` describes: a session of the import waits for another session, and that
+/// other session waits for the pid `$2`.
 const IS_DEADLOCKED: &str = "SELECT EXISTS (SELECT FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) AS ahead \
     WHERE NOT l.granted AND l.mode = 'AccessShareLock' AND $2 = ANY (pg_blocking_pids(ahead)) \
     AND l.pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = $1))";
@@ -120,8 +121,8 @@ impl<'a> Run<'a> {
         let history = history.map_err(failed)?;
         self.publish().await?;
         let (start, dump, order) = self.begin_dump(loader).await?;
-        // `locks` is the session that keeps the tables locked until `pg_dump` has locked them itself. `pg_dump` has
-        // done that by this point, so close the session.
+        // `pg_dump` holds its own locks on the tables by this point. So close `locks`, the session that kept the
+        // tables locked until then.
         let Start { connection, lsn, locks, .. } = start;
         let _ = locks.close().await;
 
@@ -299,8 +300,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Fails if the operation is being undone, has been undone or is stuck. The reason is available from the operation
-/// once the operation has ended.
+/// Fails if the operation is being undone, has been undone or is stuck.
 pub(super) fn check_running(operation: &v1::Operation) -> Result<(), FollowError> {
     match operation.state() {
         State::Undoing | State::Undone | State::Stuck => {

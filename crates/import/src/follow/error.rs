@@ -27,7 +27,7 @@ pub enum FollowError {
     Statement(String),
     #[error("{}: {}", .0.code(), .0)]
     Database(reeve_database::Error),
-    /// In each attempt, a table was locked just as the copy began.
+    /// Every attempt to start `pg_dump` was blocked, because another session was waiting to lock a table.
     #[error("the dump cannot begin")]
     Locked { attempts: u32 },
     /// The source retains too much WAL. Holds the number of retained bytes.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! needs ─► publication ─► slot ─► dump ─► load ─► follow ─► close the source ─► confirm ─► the tenant is active
-//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the operation decides ─┘
+//!          └──────── a failure here undoes everything, and reopens the source ─┘  └─ the registry decides ──┘
 //! ```
 //! Once the import has confirmed that the copy is complete, the source is reopened only if the registry undoes the
 //! operation.
@@ -53,10 +53,10 @@ pub struct Options {
     pub accept_differences: Accept,
 }
 
-/// Work that the caller does for the import.
+/// The future that a fallible method of [`Caller`] or [`Loader`] returns.
 pub type Call<'a, T> = LocalBoxFuture<'a, Result<T, CallerError>>;
 
-/// How the import reaches the user, the registry and the agent.
+/// The import's interface to the user, the registry and the agent. The program that runs the import implements it.
 pub trait Caller: Sync {
     /// Shows a progress message.
     fn progress(&self, message: &str);

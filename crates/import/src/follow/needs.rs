@@ -1,6 +1,5 @@
 //! Checks that the source meets an import's requirements, and lists the objects that the import will create or alter
-//! there.
-//! This module changes nothing.
+//! there. This module only reads from the source.
 
 use std::time::Duration;
 
@@ -15,8 +14,8 @@ use super::closing::{self, Closer};
 use super::source::{Foreign, failed, refused};
 use crate::pg_dump::{INSTALL, PgDump};
 
-/// The number of replication slots that an import needs, and also the number of WAL senders. One slot streams the
-/// changes, and the other is used to compare the copy with the source.
+/// An import needs this many replication slots, and as many WAL senders. One slot streams the changes. The second slot
+/// is used to compare the copy with the source.
 pub const SLOTS: i64 = 2;
 const NAMES_MAX: usize = 5;
 

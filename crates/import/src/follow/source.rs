@@ -70,9 +70,8 @@ impl Foreign {
     pub fn leftovers(&self) -> LocalBoxFuture<'_, Result<Vec<String>, FollowError>> {
         Box::pin(async move {
             let names = publication::leftovers(&self.source).await.map_err(failed)?;
-            // If a replication slot has the same name as a publication, the publication is still in use. This
-            // happens, for example, if the source is a tenant of another Reeve installation, and that installation is
-            // moving the tenant.
+            // If a replication slot has the same name as a publication, the publication is still in use. For example,
+            // the source may be a tenant that another Reeve installation is moving.
             let has_slot =
                 "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = ANY ($1))";
             let mut session = self.session.lock().await;

@@ -16,8 +16,8 @@ use super::copy::{POLL_EVERY, Run, check_running};
 use super::history::History;
 use super::source::failed;
 
-/// The registry's permission to close the source expires after this time, so that the source is not closed while the
-/// registry is unreachable. Without the registry, the tenant could not be activated.
+/// The registry's permission to close the source expires after this time. The source must stay open while the registry
+/// is unreachable, because only the registry can activate the tenant.
 const PERMISSION_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The latest permission, and when the registry gave it.

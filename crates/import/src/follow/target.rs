@@ -1,7 +1,7 @@
 //! The connection to the agent that runs the `receive_changes` step.
 //!
-//! The connection also carries a tunnel from a local loopback port to the side database. The side database is the new
-//! database into which the import copies the source.
+//! The import copies the source into a new database on the agent's server, called the side database. The connection
+//! also carries a tunnel from a local loopback port to that database.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

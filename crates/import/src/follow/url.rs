@@ -1,8 +1,8 @@
 //! Reads a `postgresql://` URL, the `PG*` environment variables and the password file as libpq does.
 //!
-//! `pg_dump` gets the URL unchanged. The import also opens sessions of its own, without libpq, and they must reach the
-//! same server in the same way. A parameter that those sessions do not support is therefore refused. Errors never
-//! quote the URL, because it may hold a password.
+//! `pg_dump` gets the URL unchanged. The import also opens its own sessions, which do not use libpq. These sessions
+//! must connect to the same server as `pg_dump`, with the same settings. So the URL is refused if it has a parameter
+//! that they do not support. Errors never quote the URL, because it may hold a password.
 
 use std::path::PathBuf;
 

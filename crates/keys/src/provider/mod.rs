@@ -208,8 +208,8 @@ fn trusted_cas(provider: &Provider) -> Result<String, String> {
     let has_private_ca = provider.kind == ProviderKind::Vault && !provider.ca_pem.is_empty();
     let more = std::env::var("VAULT_CACERT").ok().filter(|_| has_private_ca);
     let pem = match more.and_then(|path| read(&path).ok()) {
-        // `VAULT_CACERT` supplied a CA, so ignore a failure to read the CA file from the provider's settings. That
-        // file exists on the nodes, but not on an operator's machine.
+        // The CA file that the provider's settings name exists on the nodes, but not on an operator's machine.
+        // `VAULT_CACERT` supplied a CA, so ignore a failure to read that file.
         Some(more) => format!("{}\n{more}", own.unwrap_or_default()),
         None => own?,
     };

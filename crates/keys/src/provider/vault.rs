@@ -62,7 +62,8 @@ pub(super) async fn read_secret(provider: &Provider, name: &str) -> Result<Zeroi
 
 async fn secret_fields(provider: &Provider, token: &Token) -> Result<Value, String> {
     let given = provider.key.trim_matches('/');
-    // Look up the engine's version as `vault kv get` does. The lookup needs no permission beyond reading the secret.
+    // Look up the engine's version as `vault kv get` does. Any token that may read the secret may also make this
+    // lookup.
     let engine = format!("sys/internal/ui/mounts/{given}");
     let engine = send(provider, &engine, Some(token), None).await?.body;
     let is_versioned = engine["data"]["options"]["version"] == "2";

@@ -45,8 +45,8 @@ fn move_to(keys: &KeyRing, provider: &Provider) -> Ring {
     ring
 }
 
-/// Checks the behaviour while the provider is down. Keys that are already loaded still work, changes to the ring fail,
-/// and only the recovery key opens the ring.
+/// Checks the behaviour while the provider is down. Keys that are already loaded must still work. Changing the ring
+/// must fail. Loading the ring again must need the recovery key.
 fn check_outage(keys: &KeyRing, ring: &Ring, recovery: &str, expected: &str) {
     assert!(keys.open(&keys.seal("a", b"").unwrap(), "a").is_ok());
     assert!(error_of(keys.next(99, Stamp(1), add(&[Kind::Root]))).contains(expected));

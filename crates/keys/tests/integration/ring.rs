@@ -23,7 +23,7 @@ fn other_file(path: &Path, byte: u8) -> Edit {
 }
 
 #[test]
-fn secrets_open_by_key_id_until_their_key_is_retired() {
+fn a_secret_can_be_decrypted_until_its_key_is_retired() {
     let keys = given(file(1));
     let first = keys.seal("a", b"first").unwrap();
     change(&keys, add(&[Kind::Root]));
@@ -153,7 +153,7 @@ fn key_files_are_recognized() {
 }
 
 #[test]
-fn a_tenants_keys_are_kept_through_rotations_and_replaced_on_request() {
+fn a_tenant_gets_a_new_key_only_when_the_backup_key_is_rotated() {
     let keys = given(file(1));
     let bare = tenant_key::create(&keys, &tenant()).unwrap();
     let first = tenant_key::open(&keys, &tenant(), &bare).unwrap().current;

@@ -10,9 +10,9 @@ use crate::values::Name;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Event {
-    /// A tenant's new resolution.
+    /// A tenant's resolution (the data that clients need to connect to it) has changed.
     Resolves(Box<Resolution>),
-    /// A tenant does not resolve any more.
+    /// A tenant no longer exists, so clients cannot resolve it.
     Gone(TenantId),
     Operation(OperationId),
     Group(Name),

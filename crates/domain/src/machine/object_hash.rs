@@ -131,7 +131,7 @@ fn of_rows(state: &State, change: &Change) -> Hash {
     digest::of(&(&change.resource, tenant, operation, group))
 }
 
-/// Hashes a tenant's row. The hash is cached until the next edit, since most changes leave the row as it is.
+/// Hashes a `Tenant`. The hash is cached until the tenant is next edited, because most changes do not edit it.
 fn of_row(tenant: &Tenant) -> Hash {
     let reckon = || digest::of(&TenantRow::of(tenant));
     let hash = tenant.digest.get_or_reckon(reckon);

@@ -64,7 +64,7 @@ pub enum Refusal {
     /// No such alert.
     #[error("no alert {0}; `reeve alert ls --all` shows those that are known")]
     AlertNotFound(String),
-    /// Another operation holds the tenant.
+    /// Another operation has locked ("holds") the tenant.
     #[error("operation {operation} holds tenant {tenant}; wait for it or cancel it")]
     OperationInProgress {
         tenant: TenantId,
@@ -113,7 +113,7 @@ pub enum Refusal {
     /// No such node.
     #[error("no node {0}")]
     NodeNotFound(u64),
-    /// So many nodes have full disks that no majority can store a change.
+    /// Too many nodes have full disks, so a change cannot be stored on a majority of the nodes.
     #[error(
         "the disks of nodes {0} are full: changes are refused, but reads still work; free disk space there"
     )]

@@ -49,8 +49,8 @@ impl<'a> Description<'a> {
         }
     }
 
-    /// Raises `since` to `version` if `is_used` is true. Call this for a field or a variant that a later release added
-    /// to the command.
+    /// Raises the field `since` to `version` if `is_used` is true. Call this for a field or a variant that a later
+    /// release added to the command.
     pub(crate) fn since_if(mut self, version: u32, is_used: bool) -> Self {
         if is_used {
             self.since = self.since.max(version);
@@ -109,14 +109,14 @@ pub enum Requirement<'a> {
     PilotOr(Action, Option<&'a TenantId>),
     /// A caller who may do this action, or the given node itself, for example when it rejoins under a new id.
     ActionOrNode(Action, NodeId),
-    /// A node that was given the root key, or a caller who may do this action.
+    /// A node to which someone has presented the root key, or a caller who may do this action.
     RootKeyOr(Option<Action>),
     /// Any node, reporting the calls that it refused.
     AnyNode,
     /// An agent that reports about itself.
     Agent(&'a Name),
-    /// The command records a certificate that is issued to the caller. The certificate's subject was already
-    /// authorized when the certificate was signed.
+    /// No further authorization. The command records a certificate that is issued to the caller, and the certificate's
+    /// subject was already authorized before signing.
     Certificate,
     /// No caller may propose the command.
     Never,
@@ -172,8 +172,8 @@ pub enum Effect<'a> {
     Updates(&'a tenant::Update),
     /// Copies this tenant's data and labels to a new tenant. The new tenant's slug defaults to the original slug.
     Copies(&'a TenantId, Option<&'a str>),
-    /// Moves the tenant to a group or a region. If the region changes, policies also check this action in the new
-    /// region.
+    /// Moves the tenant to a group or a region. The string is a policy action. If the region changes, the caller must
+    /// also be allowed that action in the new region.
     Relocates(&'static str, Option<&'a Name>),
     /// Moves this tenant back to a group that kept a copy of its database.
     MovesBack(&'a TenantId),

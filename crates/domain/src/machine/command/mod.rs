@@ -88,8 +88,8 @@ pub enum Command {
     /// Records that a service is about to receive the current password.
     ReadCredential(CredentialRead),
     AcknowledgeCredential(credential::Acknowledge),
-    /// Starts a queued operation although its region is at the concurrency limit. The leader does this when the limit
-    /// is reached only because of operations on unreachable servers.
+    /// Starts a queued operation although its region is at the concurrency limit. The leader does this when the region
+    /// would be below the limit without the operations that are stuck on unreachable servers.
     BeginOperation(StartOperation),
     SetOperationLimits(SetLimits),
     ReportReadiness(ReportReadiness),

@@ -1,4 +1,5 @@
-//! The differences from its source that an operation accepts when it loads a database.
+//! An operation that loads a database compares the result with the source. [`Accept`] says which differences the
+//! operation tolerates.
 
 use serde::{Deserialize, Serialize};
 

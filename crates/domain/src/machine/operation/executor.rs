@@ -10,7 +10,7 @@ use crate::machine::state::State;
 use crate::relocation::online::MoveProgress;
 use crate::values::Name;
 
-/// The role that runs a step.
+/// Selects the member that runs a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Executor {

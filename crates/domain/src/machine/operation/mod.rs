@@ -10,8 +10,8 @@
 //!
 //! A scan is read-only and has nothing to undo, so a failed scan becomes `undone` at once.
 //!
-//! A change to a tenant, such as a new allowlist, is first stored in the operation. The tenant's row is updated only
-//! after the change has taken effect. Until then the row keeps the old values, so an undo can read them from the row.
+//! A change to a tenant, such as a new allowlist, is first stored in the operation. The `Tenant` in `State` is updated
+//! only after the change has taken effect. Until then the `Tenant` keeps the old values, which an undo needs.
 
 mod accept;
 mod executor;
@@ -157,7 +157,7 @@ pub enum DesiredChange {
 }
 
 impl Kind {
-    /// The lock that this kind takes.
+    /// The lock that an operation of this kind takes.
     pub fn lock(self) -> Lock {
         match self {
             Kind::Scan | Kind::Allow | Kind::Rotate => Lock::Tenant,
@@ -169,19 +169,19 @@ impl Kind {
         }
     }
 
-    /// Whether this kind keeps other operations from using the tenant's database. `PlanMove` is exempt, because it
-    /// only reads the system catalogs.
+    /// Whether an operation of this kind keeps other operations from using the tenant's database. `PlanMove` does not,
+    /// because it only reads the system catalogs.
     pub(crate) fn locks_database(self) -> bool {
         self.lock() != Lock::Tenant && self != Kind::PlanMove
     }
 
-    /// Whether the tenant is out of service while this kind runs.
-    /// If so, the tenant is marked as failed when the operation gets stuck.
+    /// Whether the tenant is out of service while an operation of this kind runs. If such an operation gets stuck, the
+    /// tenant is marked as failed.
     fn holds_its_tenant(self) -> bool {
         matches!(self, Kind::Onboard | Kind::Offboard | Kind::Recover)
     }
 
-    /// Whether this kind creates its tenant. Undoing such an operation removes the tenant.
+    /// Whether an operation of this kind creates its tenant. Undoing such an operation removes the tenant.
     fn makes_its_tenant(self) -> bool {
         self == Kind::Onboard
     }

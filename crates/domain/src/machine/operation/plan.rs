@@ -25,7 +25,7 @@ pub struct Order {
     pub epoch: Epoch,
     pub timeout_ms: u64,
     pub not_before: Stamp,
-    /// The change to make to the tenant. The tenant's row does not show this change yet.
+    /// The change to make to the tenant. The `Tenant` in `State` does not show this change yet.
     pub wanted: Option<DesiredChange>,
     /// The tenant's password has leaked, so the rotation does not wait for clients.
     pub leaked: bool,
@@ -79,6 +79,7 @@ pub enum Reason {
     Room(ExhaustedLimit),
 }
 
+/// Each text completes the phrase "the operation is waiting for ...".
 impl std::fmt::Display for Reason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -149,7 +150,7 @@ fn order(state: &State, operation: &Operation, agent: &Name) -> Option<Order> {
         epoch: group.epoch,
         timeout_ms: step.timeout_ms,
         not_before,
-        // An undo does not need `wanted`. It restores the old values, which are still in the tenant's row.
+        // An undo does not need `wanted`. It restores the old values, which are still in the `Tenant`.
         wanted: operation.wanted.clone().filter(|_| direction == Direction::Forward),
         leaked: is_leaked(operation),
         ends_all: operation.ends_all,
@@ -207,7 +208,8 @@ pub fn decide_next(
     if let Some(group) = group.filter(|group| !state.is_steady(&group.name)) {
         match state.external_server(group) {
             None => return Some(OperationDecision::Wait(Reason::NoPrimary(group.name.clone()))),
-            // Do not report the server as the problem if its agent is silent: the agent's last report may be stale.
+            // If the agent sends no heartbeats, its last report about the server may be stale. Fall through, and
+            // report the silent agent instead.
             Some(_) if !liveness.hears(agent, now) => {}
             Some(server) => {
                 return Some(OperationDecision::Wait(Reason::ServerUnusable {

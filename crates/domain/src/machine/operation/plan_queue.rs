@@ -20,10 +20,12 @@ pub fn reason(state: &State, operation: &Operation) -> Option<Reason> {
     Load::of(state, |_| true).full(state, operation).map(Reason::Room)
 }
 
-/// The queued operations that the leader should start. Normally the state machine starts an operation itself when there
-/// is capacity. But the state machine does not see heartbeats, so it also counts operations on unreachable servers.
-/// Those operations could use up a region's limit and stall the region, so this function leaves them out of the
-/// region's count.
+/// The queued operations that the leader should start.
+///
+/// Normally the state machine starts an operation itself, as soon as the operation's server and region are below their
+/// concurrency limits. But the state machine does not see heartbeats, so it cannot tell which operations are stuck on
+/// unreachable servers. Stuck operations could use up a region's limit and block the whole region. This function does
+/// not count them towards the region's limit.
 ///
 /// Call this function only after agents have had time to send the leader a heartbeat.
 pub fn plan(state: &State, liveness: &AgentLiveness, now: Stamp) -> Vec<StartOperation> {

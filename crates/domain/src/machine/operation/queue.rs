@@ -131,7 +131,7 @@ pub fn set_limits(state: &mut State, at: Stamp, order: &SetLimits) -> Result<Cha
 }
 
 /// Starts a queued operation although its region is at the concurrency limit. The leader proposes this command when
-/// the limit is reached only because of operations on unreachable servers.
+/// the region would be below the limit without the operations that are stuck on unreachable servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartOperation {
@@ -202,8 +202,8 @@ pub(crate) fn enter(state: &mut State, at: Stamp, operation: Operation) -> Resul
     preempted.map_or(Ok(()), |preempted| report::preempt(state, at, &preempted, &id))
 }
 
-/// Finds a background operation that is using the database that the operation `to` needs. The background operation
-/// must be preempted. For example, a restore must not wait for a drill.
+/// Finds a background operation that must be preempted, because the new operation `to` needs the same database. For
+/// example, a restore must not wait for a restore drill.
 fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     if to.priority == Priority::Background || !to.kind.locks_database() {
         return None;
@@ -214,8 +214,8 @@ fn gives_way(state: &State, to: &Operation) -> Option<OperationId> {
     found.map(|operation| operation.id.clone())
 }
 
-/// Applies priority inheritance. The operation `behind` waits for the operation that holds its tenant. If that holder
-/// is still queued and is less urgent, the holder inherits the priority of `behind`.
+/// Applies priority inheritance. `behind` is an operation that waits for its tenant's lock. If the lock's holder is
+/// still queued and is less urgent, the holder inherits the priority of `behind`.
 fn pass_on(state: &mut State, behind: &Operation) {
     let is_slower = |o: &&Operation| o.status == Status::Queued && o.priority > behind.priority;
     if let Some(slower) = state.holder(&behind.tenant).filter(is_slower).cloned() {
@@ -312,8 +312,8 @@ fn end_unbegun(state: &mut State, at: Stamp, mut operation: Operation) {
 
 /// Ends open operations after the registry is restored from a snapshot.
 ///
-/// Queued operations are ended and must be requested again, because they may have been cancelled after the snapshot.
-/// An operation stays queued only if it already holds its tenant and is not a deletion.
+/// A queued operation may have been cancelled after the snapshot was taken, so it is ended and must be requested
+/// again. The exception is a queued operation that already holds its tenant: it stays queued, unless it is a deletion.
 pub(crate) fn end_restored(state: &mut State, at: Stamp) {
     // Abandon the operations that have a `task`, such as restores and moves. Such an operation may have finished
     // after the snapshot, and repeating or undoing its steps would then replace live data. Deletions that have begun
@@ -397,8 +397,8 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The limit that prevents an operation from starting, or `None` if no limit does. Does not check whether the
-    /// operation still waits for its tenant.
+    /// The limit that prevents an operation from starting, if any. This does not check whether the operation still
+    /// waits for its tenant's lock.
     pub(crate) fn full(&self, state: &'a State, operation: &Operation) -> Option<ExhaustedLimit> {
         let lock = operation.kind.lock();
         if let Some(user) = self.databases.get(&operation.tenant).filter(|_| operation.kind.locks_database())

@@ -1,4 +1,5 @@
-//! Advances an operation on a step's report, a timeout, a cancellation or a retry.
+//! Advances an operation when an agent reports a step's result, when a step times out, or when an operator cancels or
+//! retries the operation.
 
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +117,8 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
     let index = operation.cursor;
     let step = &mut operation.steps[index];
     if step.goal == Goal::FollowChanges && direction == Direction::Forward {
-        // This step can retry for days. Keep only the last attempt's proof, so that earlier lines do not crowd it out.
+        // This step can retry for days. Clear the proof of earlier attempts, which would otherwise use up
+        // `PROOF_LINES_MAX`.
         step.proof.clear();
     }
     step.proof.extend(report.proof.iter().map(|line| clip(line)));
@@ -141,8 +143,9 @@ pub fn report(state: &mut State, at: Stamp, report: Report) -> Result<Change, Re
                 Direction::Undo => advance(state, at, &mut operation)?,
             }
         }
-        // Undo the operation here, because the agent's report of a failure proves that nothing was swapped. A timeout
-        // proves nothing: the swap may have happened. So after a timeout, the step is retried instead of undone.
+        // These steps swap in a new database or server. When the agent reports a failure, nothing was swapped, so it
+        // is safe to undo the operation. This is not true after a timeout, because the swap may have happened. A
+        // timeout therefore retries the step.
         Outcome::Failed if matches!(step.goal, Goal::SwapDatabase | Goal::ReplaceServer) => {
             give_up(state, at, &mut operation, &report.code)?
         }
@@ -214,8 +217,8 @@ pub fn timeout(state: &mut State, at: Stamp, order: Timeout) -> Result<Change, R
     Ok(store(state, at, operation))
 }
 
-/// Ends an online move's pause if the pause has timed out. During the pause, clients delay the tenant's new
-/// transactions. Unlike other timeouts, this timeout applies even while a group is changing its primary.
+/// Ends an online move's pause if the pause has timed out. During the pause, clients start no new transactions for the
+/// tenant. Unlike other timeouts, this timeout applies even while a group is changing its primary.
 fn end_pause(state: &mut State, at: Stamp, mut operation: Operation) -> Result<Change, Refusal> {
     if supervise::is_finish_late(&operation, at) {
         let index = operation.cursor;
@@ -445,8 +448,8 @@ fn is_outage(code: &str) -> bool {
         || code.starts_with("57P")
 }
 
-/// Handles a step's permanent failure.
-/// The operation is undone, or gets stuck if it is already undoing or cannot be undone.
+/// Handles a step's permanent failure, normally by undoing the operation. The operation gets stuck instead if it
+/// cannot be undone, or if the undo itself has failed.
 fn fail(state: &mut State, at: Stamp, operation: &mut Operation, code: &str) -> Result<(), Refusal> {
     let index = operation.cursor;
     let workflow = operation.task.as_ref().map(|task| task.workflow());

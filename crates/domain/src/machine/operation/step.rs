@@ -18,7 +18,8 @@ pub struct Step {
     pub attempt: u32,
     /// The number of the first attempt since the step was opened.
     pub first_attempt: u32,
-    /// The highest attempt number that an undo of this step has used. A later undo continues from that number.
+    /// The highest attempt number used so far for undoing this step. If the undo is restarted, its attempt numbers
+    /// continue from here.
     pub tried_back: u32,
     pub started: Option<Stamp>,
     pub ended: Option<Stamp>,
@@ -49,9 +50,9 @@ pub enum Goal {
     Audit,
     /// The HBA rules admit only the new allowlist.
     ChangeDoors,
-    /// The tenant's row has the new allowlist.
+    /// The registry has stored the new allowlist in the `Tenant`.
     KeepDoors,
-    /// The unused login accepts the next password.
+    /// A tenant has two logins, and uses one at a time. The unused login accepts the next password.
     PrepareLogin,
     /// The next password has become the current password.
     PublishCredential,
@@ -81,14 +82,14 @@ pub enum Goal {
     SwitchGroup,
     /// After a move, the tenant's old database is kept under another name, and no longer depends on the tenant's roles.
     RetireDatabase,
-    /// The step's proof lists how the tenant's database differs from a backup.
+    /// The tenant's database is compared with a backup, and the differences are listed in `Step::proof`.
     CompareBackup,
     /// A lost group's server is restored, and its WAL is replayed. The restored server exists alongside the target
     /// group's current server.
     RestoreServer,
     /// The target group runs the restored server instead of its previous server.
     ReplaceServer,
-    /// The tenant's database in the restored server has the registry's credential.
+    /// The tenant's database in the restored server accepts the password that the registry has for the tenant.
     AdoptDatabase,
     /// The caller's migration command has run on the database.
     RunCommand,

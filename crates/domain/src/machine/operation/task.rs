@@ -1,4 +1,5 @@
-//! Operations that carry their own inputs and results. Each kind implements [`Workflow`] in its own module.
+//! Tasks. A [`Task`] holds the inputs and results of an operation such as a backup or a move. Each kind of task
+//! implements [`Workflow`] in its own module.
 
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +97,8 @@ macro_rules! with_workflow {
     };
 }
 
-/// The hooks that a kind of operation implements. In a hook, `self` is the task, and `operation.task` may be `None`.
+/// The hooks that each kind of task implements. A hook must use `self` to reach the task, because `operation.task` may
+/// be `None` during the call.
 pub(crate) trait Workflow {
     /// Checks that the task can run. Called when the task is requested, and again when another operation releases the
     /// tenant.
@@ -107,7 +109,8 @@ pub(crate) trait Workflow {
     /// Called when the operation leaves the queue.
     fn begin(&mut self, _state: &State, _tenant: &TenantId) {}
 
-    /// Called when the current step or its undo has succeeded. Also runs the registry's own steps.
+    /// Called when the current step or its undo has succeeded. For a step that is assigned to the registry instead of
+    /// an agent, this hook does the step's work.
     fn step_done(
         &mut self,
         _state: &mut State,
@@ -134,7 +137,7 @@ pub(crate) trait Workflow {
         None
     }
 
-    /// Whether the step that has just succeeded has more to do, and runs again.
+    /// Whether the step that has just succeeded must run again, because it has more work to do.
     fn repeats_step(&self) -> bool {
         false
     }
@@ -255,7 +258,7 @@ pub(super) fn replace_steps(
     Ok(())
 }
 
-/// Gives a free tenant to an operation, if its task can run.
+/// Locks an unlocked tenant for an operation, if the operation's task can run.
 pub(super) fn hold(
     state: &mut State,
     at: Stamp,
@@ -295,9 +298,9 @@ pub(super) fn ended(state: &mut State, at: Stamp, operation: &mut Operation) {
     if let Some(task) = &operation.task {
         task.workflow().ended(state, at, operation);
     }
-    // Drop the masking rules, because they can take megabytes and State holds many ended operations. Nodes of release
-    // 0.2 keep the rules, and all nodes must have the same State. So drop the rules only once the cluster version
-    // excludes those nodes.
+    // Drop the masking rules, because they can take megabytes and `State` holds many ended operations. Release 0.2
+    // does not drop them, and all nodes must have the same `State`. So drop them only once the cluster version
+    // guarantees that no node runs release 0.2.
     if state.cluster.version >= crate::cluster::version::RELEASE_0_3
         && let Some(Task::Restore(backup::restore::Restore { masking, .. }))
         | Some(Task::Export(backup::export::Export { masking, .. })) = operation.task.as_deref_mut()

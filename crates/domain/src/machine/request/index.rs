@@ -1,4 +1,5 @@
-//! The two indexes of saved results: by principal and request id, and by time.
+//! The two indexes over the saved results of requests. One is ordered by principal and request id, and the other by
+//! time.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -15,7 +16,8 @@ pub(super) struct ByOwner(pub(super) Arc<RequestRecord>);
 pub(super) struct ByTime(pub(super) Arc<RequestRecord>);
 
 /// Orders by principal and request id.
-/// Adjacent results usually share one long principal string, so the strings' pointers are compared first.
+/// Adjacent results usually point to the same long principal string. Comparing the pointers first avoids comparing
+/// that string.
 pub(super) fn by_owner(one: (&str, &str), other: (&str, &str)) -> Ordering {
     match std::ptr::eq(one.0, other.0) {
         true => one.1.cmp(other.1),

@@ -1,4 +1,5 @@
-//! The format in which the request table is stored and hashed. This format lists both indexes in full.
+//! The format in which `Requests`, the table of saved request results, is stored and hashed. The format contains both
+//! of the table's indexes (`answers` and `by_time`) in full.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ struct Time<'a>(Stamp, #[serde(borrow)] Cow<'a, str>, #[serde(borrow)] Cow<'a, s
 impl<'de> Deserialize<'de> for Requests {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Requests, D::Error> {
         let Stored { answers, by_time, counts } = Stored::deserialize(from)?;
-        // All results of a principal share one string for its name.
+        // Reuse the key of `counts`, so that all results of a principal share one allocation of the principal's name.
         let shared = |principal: &str| {
             let known = counts.get_key_value(principal).map(|(known, _)| known);
             known.ok_or_else(|| D::Error::custom("a saved result's principal is missing from `counts`"))

@@ -44,8 +44,8 @@ pub struct State {
     pub next_node: NodeId,
     pub regions: OrdMap<Name, Region>,
     pub groups: OrdMap<Name, Group>,
-    /// Each tenant and each operation is wrapped in an `Arc`. Changing one entry of an `OrdMap` copies the adjacent
-    /// entries, and an `Arc` is cheap to copy.
+    /// The tenants, by id. Changing one entry of an `OrdMap` copies the adjacent entries, so tenants and operations
+    /// are wrapped in an `Arc`, which is cheap to copy.
     #[serde(deserialize_with = "packed::tenants")]
     pub tenants: OrdMap<TenantId, Arc<Tenant>>,
     /// The ids of deleted tenants, which are never reused.
@@ -80,7 +80,7 @@ pub struct State {
     /// Alerts, open and recently resolved. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub alerts: OrdMap<AlertId, Alert>,
-    /// The webhook has received every alert state change up to this revision.
+    /// The alert webhook has been notified of every change to an alert up to this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alerts_told: Option<Revision>,
     /// The schema channels that were pushed. Left out while empty, so that earlier states keep their hashes.
@@ -110,7 +110,8 @@ pub struct State {
     /// The groups that take no new tenants. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     pub cordoned: OrdSet<Name>,
-    /// The groups whose site keeps working while it is cut off from the registry. Left out while empty.
+    /// The groups that keep working, together with their local services, while they are cut off from the registry.
+    /// Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub offline_sites: OrdMap<Name, crate::group::offline::Site>,
     /// The ICU locale of each tenant that has one. Left out while empty.
@@ -143,8 +144,8 @@ pub struct State {
     /// The scheduled verification of the audit stores. Left out while empty.
     #[serde(default, skip_serializing_if = "crate::audit::store::verification::Verification::is_empty")]
     pub audit_verification: crate::audit::store::verification::Verification,
-    /// For each tenant, the sinks of change streams that have been removed. An entry stays after its tenant is
-    /// deleted. Left out while empty.
+    /// For each tenant, the sinks that received its rows through change streams that no longer exist. An entry stays
+    /// after its tenant is deleted. Left out while empty.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub former_sinks: OrdMap<TenantId, OrdSet<crate::tenant::lineage::Destination>>,
     /// Personal and read-only database logins. Some may have expired. Left out while empty.
@@ -458,7 +459,8 @@ impl State {
         self.tenants.insert(tenant.id.clone(), Arc::new(tenant));
     }
 
-    /// Removes a tenant and frees its claims. Call this only after the absence of its database was proved.
+    /// Removes a tenant and frees its claims, such as its slug. Call this only after verifying that the tenant's
+    /// database is gone.
     pub(crate) fn remove_tenant(&mut self, id: &TenantId, at: Stamp) {
         let Some(tenant) = self.tenants.get(id).cloned() else {
             return;

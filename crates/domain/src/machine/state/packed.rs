@@ -1,8 +1,8 @@
 //! Deserializes large maps so that they take little memory.
 //!
 //! The maps are B-trees, which split a full node in half. If entries are inserted in order, the left half never gets
-//! another entry, so every node stays half empty. To avoid that, every second entry is inserted first, and the other
-//! entries then fill the nodes.
+//! another entry, so every node stays half empty. To avoid that, this module inserts in two passes. The first pass
+//! inserts every other entry, and the second pass fills the half-empty nodes with the remaining entries.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,7 +28,7 @@ where
     Ok(fill(pairs))
 }
 
-/// Reads the tenants. A name that many of them use is allocated only once.
+/// Reads the tenants. The name of each region, group and channel is allocated only once, and is shared by the tenants.
 pub(crate) fn tenants<'de, D: Deserializer<'de>>(from: D) -> Result<OrdMap<TenantId, Arc<Tenant>>, D::Error> {
     let mut names = NameInterner::default();
     // `Arc::get_mut` succeeds, because a tenant that was just read has no other reference.

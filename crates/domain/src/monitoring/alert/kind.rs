@@ -17,7 +17,7 @@ pub enum Kind {
     TenantsNotReady,
     /// A role can read or write another tenant's data.
     IsolationFindingCritical,
-    /// One of two layers of isolation is weaker than it should be.
+    /// Tenants are isolated by two layers of protection, and one of those layers is weaker than it should be.
     IsolationFindingWarning,
     /// Isolation checks have not run recently.
     IsolationAuditStale,
@@ -45,8 +45,7 @@ pub enum Kind {
     RestoreDrillFailed,
     /// A rollout was paused by failures, or makes no progress.
     RolloutStuck,
-    /// A disk is low on space, or will be full within a day. The disk belongs to a member, or holds a backup store's
-    /// folder.
+    /// A disk of a member or of a backup store is low on space, or will be full within a day.
     DiskSpaceLow,
     /// A disk has almost no space left, or will be full within two hours.
     DiskAlmostFull,
@@ -58,7 +57,7 @@ pub enum Kind {
     ConnectionsNearLimit,
     /// A transaction has been open for half an hour.
     LongTransaction,
-    /// Tenants' schemas differ from what their migrations build.
+    /// Tenants' schemas differ from the schemas that their migrations should have produced.
     SchemaDrift,
     /// Change streams are far behind their databases.
     StreamLagging,
@@ -112,7 +111,8 @@ pub enum Kind {
     MoveStalled,
     /// A person has opened psql as superuser on a member.
     EmergencyAccess,
-    /// A primary has less WAL than it had before, and is closed to tenants.
+    /// A primary's WAL position has moved backwards, so its data was reverted to an earlier state. Tenants cannot
+    /// connect to it.
     ServerReverted,
     /// A group's server or WAL archive has a tenant database that the restored registry does not know.
     UnknownDatabase,

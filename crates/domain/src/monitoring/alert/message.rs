@@ -1,6 +1,7 @@
-//! Names an alert's tenant and group, and states what is wrong in one sentence.
+//! Builds an alert's message: one sentence that describes the problem and names the affected tenant and group.
 //!
-//! Nothing here is stored. A stored alert has only ids, so it does not retain the name of an erased tenant.
+//! Messages are never stored. A stored alert refers to tenants only by id, so that an erased tenant's name does not
+//! survive in it.
 
 use super::{Alert, Kind};
 use crate::backup::deleted;
@@ -146,7 +147,8 @@ impl Alert {
         self.tenant.clone().or_else(|| self.tenant_before_0_4(state))
     }
 
-    /// An alert that was stored before cluster version 12 names its first tenant only in its detail.
+    /// Parses the first tenant out of `detail`. An alert that was stored before cluster version 12 has no `tenant`
+    /// field.
     fn tenant_before_0_4(&self, state: &State) -> Option<TenantId> {
         match self.kind {
             Kind::IsolationFindingCritical | Kind::IsolationFindingWarning => {
@@ -158,7 +160,7 @@ impl Alert {
         }
     }
 
-    /// Looks up its tenant and its group.
+    /// Looks up the alert's tenants and its group.
     pub fn names(&self, state: &State) -> Names {
         let tenant = self.first_tenant(state);
         let subject = Name::parse(&self.subject).ok();
@@ -313,7 +315,7 @@ impl Alert {
 
     fn item(&self) -> Item<'_> {
         match self.kind {
-            // A test's detail is an operator's note.
+            // The detail of a test alert is free text from an operator, so do not parse it.
             Kind::Test => Item::without_tenant(self.first_item()),
             _ => Item::parse(self.first_item()),
         }

@@ -17,9 +17,9 @@ pub struct RaisedAlert {
     /// How many occurrences of the problem the alert covers, for example one for each affected tenant.
     pub count: u32,
     pub detail: String,
-    /// If there are several occurrences, this lists the tenant of each, with the most severe occurrence first. The
-    /// list is shorter than `count` if some occurrences concern a whole server, or if there are more than
-    /// [`TENANTS_MAX`] occurrences. The list is empty before cluster version 11.
+    /// The tenant of each occurrence, starting with the most severe occurrence. Filled only if there are several
+    /// occurrences. The list is shorter than `count` if some occurrences concern a whole server, or if there are more
+    /// than [`TENANTS_MAX`] occurrences. The list is empty before cluster version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantId>,
     /// The tenant of the occurrence that `detail` describes, or `None` if that occurrence concerns no tenant. Before
@@ -129,7 +129,7 @@ pub(super) fn raise(state: &mut State, at: Stamp, mut raised: RaisedAlert) -> bo
             return false;
         }
         Some(open) if open.is_open() => {
-            // A different critical finding may affect another tenant, so it counts as worse.
+            // If the detail names a different critical finding, another tenant may be affected. Treat that as worse.
             let is_other = raised.kind == Kind::IsolationFindingCritical && open.detail != detail;
             let is_worse = is_other || raised.count > open.count;
             Alert {

@@ -13,8 +13,8 @@ use crate::monitoring::alert::Kind;
 
 /// An alert is raised if audit records have waited this long to be stored.
 const STALLED_MS: u64 = 30_000;
-/// How long the alert stays open after a break in a member's chain of audit records. Agents use the same duration:
-/// when an agent detects a problem, it keeps reporting the problem for this long.
+/// How long `AuditLogGap` stays open after a break in a member's hash chain of audit records. This matches the time
+/// for which an agent keeps reporting a gap that it has detected itself.
 const BREAK_MS: u64 = 3_600_000;
 
 /// Adds the alerts about auditing to an evaluation. If a member has no recent report, its alerts stay as they are.
@@ -54,6 +54,7 @@ pub fn evaluate(
                 evaluation.cannot_tell(kind, name);
             }
             match liveness.hears(&member.name, now) {
+                // The detail means: the agent is alive, but sends no audit reports.
                 true => evaluation.say(Kind::AuditLogSilent, name, "its agent sends heartbeats".to_owned()),
                 false => evaluation.cannot_tell(Kind::AuditLogSilent, name),
             }

@@ -31,9 +31,9 @@ use crate::tenant::readiness::Unready;
 use crate::tenant::readiness::check_schedule::PROVED_MS;
 use crate::values::Name;
 
-/// How long an agent's heartbeats must be missing before an alert is raised. The time counts from when the current
-/// leader first noticed that they were missing. It cannot count from the last heartbeat, because there may be none if
-/// the leader or the agent is new.
+/// How long an agent's heartbeats must be missing before an alert is raised. The time is measured from when the
+/// current leader first noticed the silence. It is not measured from the last heartbeat, because a new leader may
+/// never have received a heartbeat from the agent.
 const SILENT_MS: u64 = 60_000;
 /// How long an agent has to restart PostgreSQL before an alert is raised.
 const DOWN_MS: u64 = 15_000;
@@ -80,7 +80,8 @@ const REPORT_MAX: usize = 200;
 pub struct AlertInputs<'a> {
     pub liveness: &'a AgentLiveness,
     pub stats: &'a BTreeMap<TenantId, DatabaseMeasurements>,
-    /// The tenant counts of the State being evaluated. With them, the rules need not read every tenant.
+    /// A precomputed summary of the tenants in the `State` being evaluated, so that the rules need not read every
+    /// tenant.
     pub census: &'a TenantCounts,
 }
 
@@ -276,8 +277,8 @@ fn instances<'a>(
     explained
 }
 
-/// Evaluates a spare agent of an external group. If neither the spare nor the active agent can use the server, only
-/// the group gets an alert.
+/// Evaluates a spare agent of an external group. If the acting agent cannot use the server either, the spare gets no
+/// alert, because the group's alert covers the problem.
 fn spare_agent(evaluation: &mut AlertEvaluation, group: &Group, spare: &Member, is_silent: bool) {
     let is_down = |member: &Member| member.status == MemberStatus::Down;
     let (agent, name) = (spare.name.as_str(), &group.name);
@@ -435,7 +436,8 @@ fn overdue(
     terms: AgeLimits,
     now: Stamp,
 ) {
-    // Allow 10% more than the schedule, so that a rotation in progress is not reported as late.
+    // Let a password become 10% older than the rotation interval, so that a rotation in progress is not reported as
+    // late.
     let late = terms.credential_ms.saturating_add(terms.credential_ms / 10);
     let mut overdue: BTreeMap<&Name, Vec<Occurrence>> = BTreeMap::new();
     for tenant in rotation_schedule::overdue(state, census, now, late) {

@@ -26,7 +26,8 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, observations: &
             all.push((status.is_waiting(), Occurrence::of(&view.tenant.id, detail)));
         };
         if view.is_down(&status) {
-            // Do not name the blocker. It changes often, and each new detail is written to the Raft log.
+            // Do not name the transaction or other cause that blocks the stream. The cause changes often, and each
+            // change of an alert's detail is written to the Raft log.
             let what = match status.is_waiting() {
                 true => "waiting; `reeve cdc status` names the blocker",
                 false => status.phase.as_str(),

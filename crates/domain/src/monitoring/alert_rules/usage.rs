@@ -52,7 +52,7 @@ pub fn evaluate(evaluation: &mut AlertEvaluation, state: &State, reports: &Repor
 }
 
 fn disks(evaluation: &mut AlertEvaluation, subject: &str, disks: &[&Disk]) {
-    // If several disks have the worst level, the alert names the first of them.
+    // `max_by_key` returns the last maximum. Reverse the order, so that the alert names the first of the worst disks.
     let levels = disks.iter().rev().filter_map(|disk| Some((disk.level()?, *disk)));
     let Some((level, disk)) = levels.max_by_key(|(level, _)| *level) else {
         return unknown(evaluation, [Kind::DiskSpaceLow, Kind::DiskAlmostFull], subject);

@@ -3,8 +3,8 @@
 //! The conversions to and from a row name every field of the struct. A new field therefore causes a compile error
 //! until it has a column.
 //!
-//! Audit records contain the hash of a tenant's row. So if you add a column, leave it out of the hash until the
-//! cluster has reached the cluster version that adds the column.
+//! Audit records contain the hash of a tenant's row, and all nodes must compute the same hash. So if you add a column,
+//! leave it out of the hash until the cluster version shows that every node knows the column.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,9 +1,10 @@
-//! Remembers the page that the browser was redirected to after each recent successful form submission. If the same
-//! form is submitted again, the browser is redirected to the same page.
+//! Handles forms that are submitted twice. After a successful submission, the console redirects the browser to a page,
+//! and this module remembers that page. If the same form is submitted again, the browser is redirected to the same
+//! page.
 //!
 //! The registry deduplicates requests by their request id, but that is not enough. The first submission may remove or
-//! replace the object that the form is about. The console would then reject the second submission itself, and the
-//! registry would never see it.
+//! replace the object that the form is about. The console would then reject the second submission before it reaches
+//! the registry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

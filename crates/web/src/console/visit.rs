@@ -69,7 +69,8 @@ pub struct Visit {
     /// `None` if the person's role may not read the cluster's status.
     pub cluster: Option<v1::GetClusterResponse>,
     pub has_quorum: bool,
-    /// The number of other people's requests that this person could approve or reject.
+    /// The number of pending approval requests that were made by other people. This person could approve or reject
+    /// them.
     pub pending_approvals: usize,
 }
 
@@ -142,7 +143,8 @@ impl Visit {
         self.people.label(id).unwrap_or_else(|| format::short_name(id).to_owned())
     }
 
-    /// Like [`Visit::name`], for places where a person must not be confused with a token of the same name.
+    /// Like [`Visit::name`], but a label that is taken from `id` also shows the kind of principal. Use it where a
+    /// person must not be confused with a token of the same name.
     pub fn kind_and_name(&self, id: &str) -> String {
         self.people.label(id).unwrap_or_else(|| format::kind_and_name(id).to_owned())
     }

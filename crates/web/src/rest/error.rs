@@ -80,8 +80,8 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// The error for an unknown field or parameter in a request. If unknown names were ignored, a request with a misspelt
-/// `dry_run` would make a real change.
+/// The error for an unknown field or parameter in a request. Unknown names must be rejected. Otherwise a request with
+/// a misspelt `dry_run` would make a real change.
 pub(super) fn unknown_field(name: &str, what: &str, known: &[&str]) -> Status {
     let hint = match known.is_empty() {
         true => "leave it out".to_owned(),

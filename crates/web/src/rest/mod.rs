@@ -51,7 +51,7 @@ pub(crate) use error::ApiError;
 
 /// The maximum number of bodies larger than `SMALL_BYTES_MAX` that are received concurrently.
 const LARGE_BODIES_MAX: usize = 16;
-/// A schema push lists every file of a channel, so the size limit of its body is multiplied by this factor.
+/// The body size limit is multiplied by this factor for a schema push, which lists every migration file of a channel.
 const PUSH_FACTOR: usize = 4;
 /// If a request contains masking rules, the size limit of its body is multiplied by this factor. Masking rules are
 /// large because they name every column, and they take three times as much space in JSON as in protobuf.

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor};
 
-/// Clearer REST names for proto names that cannot be changed. Each row is (proto name, REST name). A row applies to
-/// every fully qualified name that ends with the row's proto name.
+/// Some proto names are unclear but cannot be changed, so the REST API uses clearer names for them. Each row is (proto
+/// name, REST name). A row applies to every fully qualified name that ends with the row's proto name.
 #[rustfmt::skip]
 const RENAMES: &[(&str, &str)] = &[
     ("validate_only", "dry_run"),
@@ -53,8 +53,8 @@ const RENAMES: &[(&str, &str)] = &[
 ];
 
 /// The only proto field that the REST API omits. The field makes a read wait until the node reaches a given revision.
-/// If the node never reached that revision, the request would time out, and the node would seem to have failed. A
-/// caller that must see its own changes can use a linearizable read instead.
+/// It is omitted because a revision that is too high would make the request time out, and the node would seem to have
+/// failed. A caller that must see its own changes can use a linearizable read instead.
 const NOT_OFFERED: &str = "reeve.v1.ReadLevel.at_least_revision";
 
 /// The descriptors of the protos, with their comments.

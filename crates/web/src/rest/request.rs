@@ -109,7 +109,7 @@ impl<'a> Builder<'a> {
             if mask.is_empty() {
                 return Err(error::field("body", "must have at least one field to change"));
             }
-            // Sort the mask, so that a retry is the same request whatever the order of its JSON keys.
+            // Sort the mask, so that a retry produces the same gRPC request even if its JSON keys are in another order.
             mask.sort_unstable();
             let mask = mask.into_iter().map(|name| Value::String(name.to_owned()));
             self.message.set_field_by_name("update_mask", Value::List(mask.collect()));

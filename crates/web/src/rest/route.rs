@@ -132,7 +132,8 @@ impl Route {
         Ok(())
     }
 
-    /// Treats the request body as the resource that the path names.
+    /// Adds the parameters for a row's `mask=` option. The body then carries fields of the resource that the path
+    /// names, such as a tenant's `labels`.
     fn add_resource(&mut self, mask: &str) -> Result<(), String> {
         let resource = self.parameters.first().and_then(|first| first.parents.first());
         let resource = resource.ok_or("with a mask, the path must name a field of the resource")?;
@@ -221,7 +222,7 @@ impl Route {
         self.parameters.iter().filter(move |known| known.place == place)
     }
 
-    /// Whether the call starts or changes an operation that goes on after the response.
+    /// Whether the call starts or changes an operation that keeps running after the response is sent.
     pub(super) fn starts_operation(&self) -> bool {
         let field = self.call.output().get_field_by_name("operation");
         let is_operation = |message: &MessageDescriptor| message.name() == "Operation";
@@ -302,8 +303,8 @@ mod tests {
 
     #[test]
     fn a_put_requires_the_fields_that_it_replaces() {
-        // These calls are exempt because an omitted field cannot clear the stored value by accident. To clear the
-        // value, the caller must send `unpin` or `withdraw`.
+        // A PUT normally requires its fields, because an omitted field would clear the stored value by accident.
+        // These two calls are exempt, because they clear the value only if the caller sends `unpin` or `withdraw`.
         let exempt = [Rpc::MigrationPinTenant, Rpc::EncryptionAttestEncryption];
         for route in ROUTES.iter().filter(|route| route.method == Method::PUT) {
             let requires = route.parameters.iter().any(|known| known.is_required);

@@ -1,4 +1,4 @@
-//! The route of each call. Routes are public API: add rows, and never change or remove one.
+//! The REST route of each gRPC call. Routes are public API, so you may add rows, but must never change or remove a row.
 //!
 //! A row is `METHOD PATH [OPTION]`. In the path, `{tenant}` fills the request's field `tenant`, and `{node=node_id}`
 //! fills the field `node_id`. The other fields come from the query for GET and DELETE, and otherwise from the JSON
@@ -250,8 +250,8 @@ pub(super) const INTERNAL: &[Rpc] = &[
     LoginSyncLogins,
     ClusterJoinNode,
     ClusterRenewNode,
-    // This call renews the certificate that the caller presented. Over REST it would exchange a token for a certificate
-    // that outlives the token.
+    // This call renews the certificate that the caller presented. A REST caller presents an API token instead, so a
+    // route would let the caller exchange the token for a certificate that outlives the token.
     AccessRenewCertificate,
     // These calls start, check and end the caller's own session. A caller with an API token has no session, and
     // browsers use the routes under `/session`.

@@ -1,4 +1,5 @@
-//! Shows an external group's server and agents, and the features that the group supports.
+//! Shows an external group, which is a group whose PostgreSQL server is not run by Reeve. The page lists the server,
+//! the agents, and the features that the group supports.
 
 use reeve_domain::group::external::features::Feature;
 use reeve_proto::v1::{self, feature_support::Level};
@@ -7,8 +8,8 @@ use super::groups;
 use crate::console::markup::{self, Markup, Tone, badge, block, code, join, message, nothing, text};
 use crate::console::visit::Visit;
 
-/// Returns the reason if a feature is unavailable on a group, or if the server's provider handles the feature instead
-/// of Reeve.
+/// Returns the reason why Reeve does not offer `feature` on this group: either the feature is unavailable, or the
+/// server's provider handles it. Otherwise returns `None`.
 pub fn obstacle(group: &v1::Group, feature: Feature) -> Option<&str> {
     let row = group.features.iter().find(|row| row.name == feature.name())?;
     matches!(row.level(), Level::Unavailable | Level::Providers).then_some(row.reason.as_str())

@@ -1,4 +1,5 @@
-//! Groups, drawn by region and zone, with each member's role, lag and disks.
+//! The pages that show groups. They arrange a group's members by region and zone, and show each member's role, lag and
+//! disks.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ use crate::console::markup::{
 use crate::console::page::Page;
 use crate::console::visit::{Visit, local, read};
 
-/// The number of groups per page. It is small, because each group shown costs two calls to the leader.
+/// The number of groups per page. It is small, because showing a group takes two calls to the Raft leader.
 const PAGE_SIZE: u32 = 12;
 
 /// A group with its replication status and usage, which only the leader can report.

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_waits_link_to_the_sessions_and_an_unchecked_member_is_not_shown_as_zero() {
+    fn lock_wait_section_links_to_sessions_and_marks_unchecked_members() {
         let visit = Visit::with_role(Role::Auditor, "");
         let shown = |waits: &[u32], silent: &[&str]| {
             let tenant = |waits: &u32| v1::TenantLoad {

@@ -47,8 +47,8 @@ pub(super) async fn list_page(visit: &Visit) -> Result<Page, Status> {
     Ok(Page::live(visit.t("Rollouts"), body.collect()))
 }
 
-/// A section that lists the channels whose new tenants do not get the newest version. `None` if there are no such
-/// channels, or if the user may not list channels.
+/// Lists the channels in which new tenants start at an earlier schema version than the newest. Returns `None` if there
+/// are no such channels, or if the user may not list channels.
 async fn held_back(visit: &Visit) -> Option<Markup> {
     let request = v1::ListSchemasRequest { page_size: 1000, read: local(), ..Default::default() };
     let list = SchemaServiceClient::new(visit.channel()).list_schemas(read(request)).await.ok()?.into_inner();

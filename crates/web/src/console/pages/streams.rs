@@ -23,9 +23,10 @@ pub async fn get(visit: &Visit) -> Result<v1::Stream, Status> {
     Ok(response.into_inner().stream.unwrap_or_default())
 }
 
-/// Renders one page of a list of streams. `tenant` limits the list to one tenant's streams. `parent` is the id of a
-/// stream that covers all tenants of a schema channel, and limits the list to that stream's per-tenant child streams.
-/// If both arguments are empty, the list covers the whole fleet.
+/// Renders one page of a list of streams. If `tenant` and `parent` are both empty, the list covers the whole fleet.
+///
+/// `tenant` limits the list to one tenant's streams. `parent` limits the list to the children of the stream with that
+/// id. A parent stream covers all tenants of a schema channel, and has one child stream per tenant.
 pub(super) async fn list(visit: &Visit, tenant: &str, parent: &str) -> Result<Markup, Status> {
     visit.require_leader()?;
     let request = v1::ListStreamsRequest {

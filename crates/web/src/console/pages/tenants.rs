@@ -124,9 +124,9 @@ async fn list(visit: &Visit) -> Result<Markup, Status> {
     Ok(join([rows, visit.pager(&page.next_page_token)]))
 }
 
-/// Lists tenants with their health and load. Only the leader knows the health and load, so if the request fails, this
-/// function falls back to a list without them. There is no fallback when the user filters by health or sorts by a load
-/// figure.
+/// Lists tenants with their health and load, which only the Raft leader knows. If that request fails, this function
+/// lists the tenants without health and load. There is no such fallback when the user filters by health or sorts by a
+/// load figure.
 async fn fetch(visit: &Visit) -> Result<v1::ListTenantsResponse, Status> {
     let state = visit.choice("state", &STATES)?;
     let grades = visit.choice("health", &GRADES)?;

@@ -1,4 +1,4 @@
-//! Derives examples from the names and types of fields.
+//! Builds example requests and responses for the API documentation, from the names and types of the protobuf fields.
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value as Json, json};

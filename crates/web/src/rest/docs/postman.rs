@@ -165,8 +165,9 @@ fn tenant_life() -> Vec<Json> {
     items.filter_map(|(index, step)| life_item(step, steps.get(index + 1))).collect()
 }
 
-/// Builds the request and the test script of one step. The script stops the run at the first failure. If the tenant
-/// already exists, the run therefore stops before it can change that tenant.
+/// Builds the request and the test script of one step. The script stops the run at the first failure. This protects an
+/// existing tenant with the same slug: an early step expects the slug to be free, so the run stops before it changes
+/// anything.
 fn life_item(step: &Step, next: Option<&Step>) -> Option<Json> {
     let route = ROUTES.iter().find(|route| route.rpc == step.rpc)?;
     let mut script =

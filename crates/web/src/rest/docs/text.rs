@@ -1,4 +1,4 @@
-//! The descriptions of calls, messages and fields.
+//! Builds the descriptions of calls, messages and fields for the API documentation, mostly from the protos' comments.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -11,7 +11,7 @@ use crate::rest::route::Route;
 /// The `SourceCodeInfo` path of a proto file's `syntax` line. The file's top comment is attached to that line.
 const SYNTAX: [i32; 1] = [12];
 
-/// Descriptions of fields that mean the same everywhere, and so have no comment in the protos.
+/// Descriptions of common fields. These fields mean the same in every message, so the protos do not comment on them.
 #[rustfmt::skip]
 const USUAL_FIELDS: &[(&str, &str)] = &[
     ("tenant", "A tenant's id or slug."),

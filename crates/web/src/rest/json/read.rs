@@ -27,7 +27,7 @@ const NANOS: i128 = 1_000_000_000;
 /// A double represents every integer up to this value exactly.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// Parses a body, after checking that it is cheap to parse.
+/// Parses a request body, after checking it against `DEPTH_MAX` and `VALUES_MAX`.
 pub(in crate::rest) fn parse(body: &[u8]) -> Result<Json, Status> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     check_size(body).map_err(|why| error::field("body", why))?;

@@ -18,8 +18,8 @@ use crate::console::format;
 use crate::console::markup::{self, Markup, Tone, badge, block, join, message, muted, text};
 use crate::console::visit::Visit;
 
-/// How long the page waits for an agent. If the response arrives later, the registry caches it for the page's next
-/// refresh.
+/// How long the page waits for the agents' load samples. The registry caches samples that arrive later, so the page's
+/// next refresh can show them.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS_LISTED: usize = 10;
 

@@ -1,5 +1,6 @@
-//! Turns a series into SVG paths. One unit on the x axis is one interval. The y axis points down: y = 100 is the
-//! bottom edge, where the value is zero, and y = 0 is the top edge.
+//! Turns a time series into SVG paths. The series has one entry per five-minute interval, and each interval is one
+//! unit wide on the x axis. The y axis points down: y = 100 is the bottom edge, where the value is zero, and y = 0 is
+//! the top edge.
 
 use reeve_domain::monitoring::history::{Figure, Metric};
 
@@ -11,7 +12,7 @@ pub(super) struct Plot {
     pub peaks: String,
     /// A line at each interval's mean.
     pub means: String,
-    /// An area of full height over the intervals without a value.
+    /// A full-height area that covers each interval that has no value.
     pub gaps: String,
 }
 

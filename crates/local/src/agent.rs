@@ -138,8 +138,8 @@ impl Agent {
         self.process.kill9()
     }
 
-    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. PostgreSQL and the guard
-    /// process keep running. The guard stops a primary whose lease has expired.
+    /// Kills the agent with SIGKILL, and keeps it down regardless of the restart policy. PostgreSQL keeps running. So
+    /// does the agent's guard process, which stops a primary when its lease expires.
     pub fn kill9_and_keep_down(&self) -> Result<()> {
         self.process.retire();
         self.process.kill9()

@@ -83,8 +83,8 @@ impl Clinic {
         Ok(())
     }
 
-    /// Returns the hospital whose domain is `host`, and the medical record numbers of the latest visits there, newest
-    /// first.
+    /// Fetches the latest visits of the hospital whose domain is `host`. Returns the hospital, and the visits' medical
+    /// record numbers, newest first.
     pub async fn visits(&self, host: &str) -> Result<(String, Vec<String>)> {
         let (status, answer) = self.ask("GET /visits", host, None, "").await?;
         ensure!(status == 200, "{host}: {status} {answer}");

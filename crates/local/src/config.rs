@@ -107,8 +107,8 @@ fn section(keys: Vec<(&'static str, Value)>) -> Value {
     table(keys.into_iter().map(|(key, value)| (key.to_owned(), value)))
 }
 
-/// Adds agent defaults for a disk that is shared with other programs. With these defaults, the agent reports low disk
-/// space only when the disk is full.
+/// Adds a default to an agent's `settings`, so that the agent reports low disk space only when the disk is full. Use
+/// this if other programs share the disk.
 pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     let health = table([("min_free_disk_mb".to_owned(), Value::from(1))]);
     let mut merged = Table::from_iter([("health".to_owned(), health)]);
@@ -116,7 +116,7 @@ pub(crate) fn on_a_shared_disk(settings: &Table) -> Table {
     merged
 }
 
-/// Adds node defaults for a developer's machine. With these defaults, a node reserves little disk space.
+/// Adds defaults to a node's `settings`, so that the node reserves little disk space on a developer's machine.
 pub(crate) fn for_development(settings: &Table) -> Table {
     let disk = [("reserve_mb", 32), ("ballast_mb", 0)].map(|(key, mb)| (key.to_owned(), Value::from(mb)));
     let mut merged = Table::from_iter([("disk".to_owned(), table(disk))]);

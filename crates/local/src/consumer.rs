@@ -47,8 +47,8 @@ pub struct Replica {
     /// Whether the replica has received a complete snapshot, and no `gap` event since then.
     pub is_complete: bool,
     /// The tables whose snapshot is being sent again. The events `table_snapshot_begin` and `table_snapshot_end`
-    /// update only this set, never the rows. This is deliberate: a consumer written for release 0.2 does not know
-    /// these two events, and must still end up with the correct rows.
+    /// update only this set, never the rows. That way the tests show that a consumer gets the correct rows even if it
+    /// ignores these two events, as a consumer written for release 0.2 does.
     pub outdated: BTreeSet<String>,
     /// Every event, without duplicates.
     pub events: Vec<Value>,

@@ -1,4 +1,5 @@
-//! A fake agent that runs no PostgreSQL. It reports every step as done, so that tenants become resolvable.
+//! A fake agent that runs no PostgreSQL. It reports every step of an operation as done without running it. New tenants
+//! therefore become active, and clients can resolve them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -96,9 +96,9 @@ fn find(log: &[u8], root_key: Option<&str>) -> Option<usize> {
         }
         let letters = log[at..].iter().take_while(|byte| is_letter(**byte)).count();
         let (word, rest) = log[at..].split_at(letters);
-        // Secrets have no padding, so padded base64 is part of a certificate or a SCRAM verifier. In a database file,
-        // a verifier may be split at a page boundary and so be separated from its final padding. To recognise that
-        // case, also look for the `=$` or `=:` that precedes each key in a verifier.
+        // Secrets never end in `=` padding. Base64 that does is part of a certificate or a SCRAM verifier. In a
+        // database file, a page boundary may cut a verifier off from its final `=`. So also recognise a verifier by
+        // the `=$` or `=:` that precedes each of its keys.
         let is_padded = rest.starts_with(b"=") || matches!(log[..at], [.., b'=', b'$' | b':']);
         let holds = |part: &[u8]| word.windows(part.len()).any(|window| window == part);
         let is_clear = (is_secret(word) || is_packed(word, log[..at].last())) && !is_padded;

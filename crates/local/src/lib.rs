@@ -4,7 +4,7 @@
 //! Fleet ─┬─► Node   reeve-registry ◄─┐
 //!        ├─► Agent  reeve-agent ◄────┼─ FaultProxy: on every link between two processes; cuts, delays or freezes it
 //!        │            └► PostgreSQL ◄┘
-//!        └─► PidFile  lets the next run stop the processes that were left running when this run was killed
+//!        └─► PidFile  lists the child processes, so that the next run can stop them if this run is killed
 //! ```
 //! The fleet is set up like a real cluster, with `cluster init`, join tokens and configuration files. The programs
 //! have no special features for a local fleet.

@@ -52,8 +52,8 @@ async fn poll<T>(
     }
 }
 
-/// The pause before the next check. The pause is nine times as long as the last check took, so that checks take a
-/// tenth of the total time. The pause is capped at a fifth of the time waited so far, but is never below `PAUSE_MIN`.
+/// The pause before the next check. It is nine times the duration of the last check, so that checking takes a tenth of
+/// the total time. The pause is capped at a fifth of the time waited so far, but is never below `PAUSE_MIN`.
 fn pause(check_took: Duration, waited: Duration) -> Duration {
     (check_took * 9).min(waited / 5).max(PAUSE_MIN)
 }

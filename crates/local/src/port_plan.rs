@@ -228,8 +228,8 @@ impl PortPlan {
         Ok(Some(plan))
     }
 
-    /// Allocates the missing web ports. The ports that are already in the plan must be excluded explicitly. They
-    /// appear to be free, because the fleet has not started yet.
+    /// Allocates the missing web ports. The fleet has not started yet, so the plan's other ports appear to be free and
+    /// must be excluded explicitly.
     fn draw_web_ports(&mut self) -> Result<()> {
         let planned = self.ports();
         let free = ports::free(planned.len() + self.nodes.len() + self.spares.len())?;
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_without_web_ports_gains_them_once() {
+    fn loading_a_plan_without_web_ports_allocates_and_saves_them() {
         let dir = tempfile::tempdir().unwrap();
         let mut plan = PortPlan::draw("dev", 1, 0, &[]).unwrap();
         plan.nodes[0].web = 0;

@@ -87,8 +87,8 @@ impl Postgres {
     pub fn freeze(&self) {
         // Pause the postmaster first, so that it forks no more children.
         //
-        // Then pause only the processes whose working directory is the data folder. This filter leaves out the guard,
-        // which `host::processes` also returns because the data folder is one of the guard's arguments.
+        // `host::processes` also returns the guard, because the data folder is one of the guard's arguments. To leave
+        // the guard running, pause only the processes whose working directory is the data folder.
         postmaster(&self.data_dir).inspect(|postmaster| postmaster.signal(Signal::STOP));
         let processes = host::processes(&self.data_dir);
         for process in processes.iter().filter(|process| works_in(process.pid, &self.data_dir)) {

@@ -15,7 +15,8 @@ use tonic::{Request, Status};
 use crate::poll::until;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
+/// The timeout of a write to the registry. It is the longest that the registry accepts, because on a slow machine a
+/// write may have to wait for an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 /// If a watch stream delivers no message for this long, it is reopened, possibly on another node.

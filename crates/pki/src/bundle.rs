@@ -20,9 +20,9 @@ pub fn of_chain(chain_pem: &str) -> String {
     join(blocks(chain_pem).iter().skip(2))
 }
 
-/// Returns the roots to trust after the registry has sent `chain_pem`. The chain's roots replace this cluster's roots
-/// in `trusted_pem`, and the roots of other clusters are kept. If this cluster's roots have not changed, `trusted_pem`
-/// is returned unchanged.
+/// Updates the trusted roots, `trusted_pem`, from a chain that the registry has sent. This cluster's roots are
+/// replaced by the roots in the chain. The roots of other clusters are kept. If this cluster's roots have not changed,
+/// `trusted_pem` is returned unchanged.
 pub fn updated(trusted_pem: &str, chain_pem: &str) -> String {
     let carried = of_chain(chain_pem);
     let wanted = blocks(&carried);
@@ -54,7 +54,7 @@ pub fn has_pin(roots_pem: &str, pin: &SpkiPin) -> bool {
     certificates(roots_pem).iter().any(|root| root.spki == *pin)
 }
 
-/// The roots of `before_pem` that `after_pem` lacks.
+/// The roots that are in `before_pem` but not in `after_pem`.
 pub fn dropped(before_pem: &str, after_pem: &str) -> String {
     let (before, after) = (blocks(before_pem), blocks(after_pem));
     join(before.iter().filter(|old| after.iter().all(|new| new.der != old.der)))

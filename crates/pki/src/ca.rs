@@ -109,7 +109,7 @@ pub enum Error {
     Sign(#[from] rcgen::Error),
 }
 
-/// Makes a root. It signs issuing CAs and nothing else.
+/// Makes a root CA, which is used only to sign issuing CAs.
 pub fn root(cluster: &str, now: SystemTime) -> Result<Authority, Error> {
     named_root(&format!("{cluster} root"), cluster, now)
 }

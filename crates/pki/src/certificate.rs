@@ -150,7 +150,8 @@ fn stamp(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
-/// Converts a refusal to a TLS error. The peer sees only an alert, and the reason is available for the local log.
+/// Converts a certificate error to a TLS error. The peer receives only a TLS alert. The error keeps the reason, so
+/// that it can be logged locally.
 impl From<Error> for rustls::Error {
     fn from(error: Error) -> rustls::Error {
         let other = rustls::OtherError(std::sync::Arc::new(error));

@@ -99,7 +99,8 @@ impl Credentials {
         self.replace_pem(&chain, &key, &roots)
     }
 
-    /// Sets the serials that are refused from now on, in handshakes and on open connections.
+    /// Sets the serial numbers of the revoked certificates. From then on, these certificates are refused in handshakes
+    /// and on open connections.
     pub fn set_revoked(&self, serials: BTreeSet<Vec<u8>>) {
         let serials = Arc::new(serials);
         self.0.rcu(|old| old.with_revoked(serials.clone()));
@@ -234,9 +235,9 @@ pub(crate) fn certificates(pem: &str, what: &'static str) -> Result<Vec<Certific
     }
 }
 
-/// Checks a chain against the trusted roots at load time. Otherwise a bad chain would be noticed only when peers
-/// refuse it. The check uses the midpoint of the leaf's lifetime as the current time, so that an expired certificate
-/// can still be loaded and then renewed.
+/// Checks a chain against the trusted roots when the chain is loaded. Otherwise a bad chain would be noticed only when
+/// peers refuse it. An expired certificate must still load, so that it can be renewed. So the check uses the midpoint
+/// of the leaf's lifetime as the current time.
 fn leads_to_roots(
     chain: &[CertificateDer<'_>],
     leaf: &Certificate,

@@ -5,8 +5,8 @@ use zeroize::Zeroizing;
 
 /// A private key, which never leaves this machine, and the signing request that is sent to the issuer.
 ///
-/// Keep both for a retry. A repeated join succeeds only with the identical request, and a new request differs even if
-/// it is signed with the same key.
+/// Keep both in case the join must be retried. The registry accepts a repeated join only if the request has the same
+/// bytes. Signing the request again gives different bytes, even with the same key.
 pub struct KeyRequest {
     pub key_pem: Zeroizing<String>,
     pub csr_pem: String,

@@ -56,8 +56,8 @@ fn rows(
             result.push(format!("| `{key}` | table | | {doc} |"));
             result.extend(rows(structs, entry, &format!("{key}.NAME."), "", &Value::Null)?);
         } else if default.is_object() && map_of.is_none() {
-            // If several keys share one struct type, the docs of the struct's fields are generic. In that case, put
-            // the parent key's doc in front of each field's doc.
+            // If several keys share one struct type, the docs of its fields cannot say which key they describe. So
+            // put the parent key's doc in front of each field's doc.
             let is_shared = fields.iter().filter(|field| field.rust_type == *rust_type).count() > 1;
             let parent_doc = if is_shared { format!("{doc} ") } else { String::new() };
             result.extend(rows(structs, rust_type, &format!("{key}."), &parent_doc, default)?);

@@ -90,8 +90,8 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
 /// would appear in PostgreSQL's log.
 ///
 /// Both this check and the server set SO_REUSEADDR, which lets two sockets bind the same port as long as neither is
-/// listening. The bind therefore fails only if the server is listening, and the check cannot keep the server from
-/// starting.
+/// listening. So the check's bind fails only if the server is listening. For the same reason, the check's socket
+/// cannot make the server's own bind fail.
 fn is_taken(port: u16) -> bool {
     bound((Ipv4Addr::LOCALHOST, port).into()).is_err()
 }

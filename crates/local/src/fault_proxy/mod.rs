@@ -68,7 +68,7 @@ pub struct FaultProxy {
     taken: Arc<AtomicU64>,
     weather: watch::Sender<FaultState>,
     branches: Arc<Mutex<Vec<Branch>>>,
-    /// `None` for a branch, which shares another link's listener.
+    /// The task that accepts connections. `None` if this proxy is a [`Branch`] and so has no listener of its own.
     task: Option<JoinHandle<()>>,
 }
 

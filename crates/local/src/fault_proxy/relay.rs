@@ -71,7 +71,8 @@ pub(super) async fn both(mut caller: TcpStream, mut callee: TcpStream, weather: 
     }
 }
 
-/// Completes at the next call to `strand`. It never completes if the proxy is dropped first.
+/// Completes at the next call to `FaultProxy::strand`, which makes open connections silently drop their data. Never
+/// completes if the proxy is dropped first.
 async fn stranding(mut weather: watch::Receiver<FaultState>) {
     let born = weather.borrow().stranded;
     if weather.wait_for(|now| now.stranded > born).await.is_err() {

@@ -147,7 +147,7 @@ async fn silence_drops_a_nodes_requests_and_responses() {
 }
 
 #[tokio::test]
-async fn proxy_can_refuse_connections_while_its_target_is_down_except_when_frozen() {
+async fn proxy_refuses_connections_while_its_target_is_down_unless_the_link_is_frozen() {
     let ports = crate::free_ports(2).unwrap();
     let hop = FaultProxy::open_while_target_listens("client->pg", ports[0], ports[1]).unwrap();
     let expect = async |is_accepted: bool| {

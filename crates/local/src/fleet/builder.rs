@@ -144,7 +144,7 @@ impl Builder {
         self
     }
 
-    /// Lets the registry back itself up into the first backup store, as a real cluster does.
+    /// Turns on automatic backups of the registry, as in a real cluster. They go to the first backup store.
     pub fn registry_backups(self) -> Builder {
         self.node_env(super::node_template::AUTOMATIC_BACKUPS, "true")
     }
@@ -179,7 +179,8 @@ impl Builder {
         self
     }
 
-    /// Runs without proxies. No network fault can be injected, and no proxy affects a measurement.
+    /// Connects the processes directly, without fault proxies. Use this for measurements. Network faults cannot be
+    /// injected in such a fleet.
     pub fn direct(mut self) -> Builder {
         self.direct = true;
         self

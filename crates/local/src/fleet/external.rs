@@ -1,4 +1,5 @@
-//! Adds the agents of external groups to a running fleet.
+//! Adds the agents of external groups to a running fleet. In an external group, the agent does not run PostgreSQL
+//! itself.
 
 use std::sync::Arc;
 use std::time::Duration;

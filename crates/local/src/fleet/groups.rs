@@ -108,8 +108,8 @@ impl Fleet {
         self.wait_whole().await
     }
 
-    /// Removes an agent from `self.agents` if the registry no longer lists it as a member of its group. The agent's
-    /// ports and name stay reserved.
+    /// Removes from `self.agents` each agent that the registry no longer lists in its group. The ports and the name of
+    /// such an agent stay reserved.
     pub(super) async fn drop_removed_members(&mut self) -> Result<()> {
         let groups = self.api.groups().list_groups(ListGroupsRequest::default()).await?;
         let groups = groups.into_inner().groups;

@@ -20,7 +20,7 @@ impl Fleet {
         !self.plan.spares.is_empty()
     }
 
-    /// The addresses of the spare nodes, which are not reachable yet.
+    /// The addresses that the spare nodes will have once they are added. Nothing listens there yet.
     pub fn future_addresses(&self) -> Vec<String> {
         self.plan.spares.iter().map(NodePorts::address).collect()
     }

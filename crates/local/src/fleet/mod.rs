@@ -36,7 +36,8 @@ use crate::postgres::Postgres;
 use crate::system::pid_file::PidFile;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest deadline that the registry accepts. On a slow machine, a write may have to wait for an election.
+/// The timeout of a write to the registry. It is the longest that the registry accepts, because on a slow machine a
+/// write may have to wait for an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Registry nodes, agents and PostgreSQL instances that live as long as this value.
@@ -232,8 +233,8 @@ impl Fleet {
         for ended in join_all(self.agents.iter().map(|agent| agent.stop())).await {
             ended?;
         }
-        // Stop all PostgreSQL instances now, in parallel. If a primary has standbys, its lease expires soon after its
-        // agent has stopped. The primary must finish a clean shutdown before the lease expires.
+        // Stop all PostgreSQL instances at once, in parallel. A primary with standbys is killed when its lease
+        // expires, which happens soon after its agent has stopped. The clean shutdown must finish before then.
         let instances: Vec<Postgres> = self.agents.iter().map(|agent| agent.postgres().clone()).collect();
         let stopping = instances.into_iter().map(|pg| tokio::task::spawn_blocking(move || pg.stop_fast()));
         for stopped in join_all(stopping).await {

@@ -19,8 +19,8 @@ pub(super) const AUTOMATIC_BACKUPS: &str = "REEVE_REGISTRY_BACKUP__AUTOMATIC";
 pub(super) struct NodeTemplate {
     pub(super) program: PathBuf,
     pub(super) settings: Table,
-    /// False if the program may be from an older release. `env_of` then omits its default variables, because an older
-    /// release does not know those settings.
+    /// False if `program` may be from an older release, which has no settings for the web listener or for automatic
+    /// backups. `env_of` then leaves out the variables for those settings.
     pub(super) serves_web: bool,
     /// Environment variables, as `(node id, key, value)`. A variable without a node id applies to all nodes.
     pub(super) env: Vec<(Option<u64>, String, String)>,
@@ -84,8 +84,8 @@ impl NodeTemplate {
     /// The web listener is configured through variables, because the configuration file has no `[web]` settings if an
     /// earlier release created the fleet.
     ///
-    /// Automatic registry backups are off unless the builder turns them on. They would write to the backup stores,
-    /// which tests inspect and deliberately damage.
+    /// Automatic registry backups are off unless the builder turns them on. They would interfere with tests that
+    /// inspect or deliberately damage the backup stores.
     fn env_of(&self, node: &NodePorts) -> Vec<(String, String)> {
         let defaults = [
             (AUTOMATIC_BACKUPS.to_owned(), "false".to_owned()),

@@ -83,8 +83,8 @@ impl Fleet {
         self.rise(builder, begun).await
     }
 
-    /// Allows webhooks and change stream sinks to use the loopback address. A registry of release 0.1 has neither
-    /// feature and rejects the call. This function ignores that rejection.
+    /// Allows webhooks and the sinks of change streams to use the loopback address. A registry of release 0.1 has
+    /// neither feature and rejects the call. This function ignores that rejection.
     async fn allow_loopback(&self) -> Result<()> {
         let request = ChangeAllowedHostsRequest {
             request_id: "allow-loopback".to_owned(),

@@ -5,7 +5,7 @@
 //! channel binding, which fails through a proxy.
 //!
 //! The proxy also forwards clients that do not ask for TLS, for two reasons. First, cancel requests arrive without
-//! TLS. Second, the isolation check must find out whether the server itself accepts unencrypted connections.
+//! TLS. Second, the agent tries an unencrypted connection to check whether the server itself accepts one.
 
 use std::io;
 use std::net::SocketAddr;

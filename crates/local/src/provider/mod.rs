@@ -23,8 +23,8 @@ use crate::system::{os, ports};
 pub const ACCOUNT: &str = "admin";
 /// The provider's own superuser, which logs in only over the socket.
 pub const SUPERUSER: &str = "provider";
-/// The name of both the login role and the database of another application. The database has a table `invoice`, and
-/// PUBLIC may connect to the database.
+/// Another application on the server uses this name for its login role and for its database. That database has a table
+/// `invoice`, and grants CONNECT to PUBLIC.
 pub const FOREIGN: &str = "billing";
 pub const FOREIGN_PASSWORD: &str = "billing-password";
 

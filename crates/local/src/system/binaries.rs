@@ -73,8 +73,8 @@ impl Build {
         if bin_dir.is_some() || !profile_dir.join(".cargo-lock").exists() {
             return None;
         }
-        // Include an example in the targets. Like tests, examples use dev-dependencies, so cargo enables the same
-        // features as for tests. Cargo can then reuse the crates that it compiled for the tests.
+        // Building an example makes cargo enable the features of the dev-dependencies, as it does for tests. Cargo
+        // can then reuse the crates that it compiled for the tests.
         let mut args = vec!["--workspace", "--bin=reeve-registry", "--bin=reeve-agent", "--example=clinic"];
         // Do not rebuild `reeve` for the CLI's own tests. Cargo has just built it, and another test may be starting it.
         if std::env::var_os("CARGO_PKG_NAME").is_none_or(|package| package != "reeve-cli") {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_program_is_rebuilt_once_per_run_and_a_broken_one_is_an_error() {
+    fn programs_are_built_once_per_test_run_and_a_failed_build_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let manifest = "[workspace]\n[package]\nname = 'server'\nedition = '2024'\n\
                         [[bin]]\nname = 'server'\npath = 'main.rs'\n";

@@ -1,4 +1,5 @@
-//! Finds the processes of one simulated database host: the agent, its guard, PostgreSQL and PostgreSQL's tools.
+//! Finds the processes of one simulated database host: the agent, the guard process that enforces the primary's lease,
+//! PostgreSQL and PostgreSQL's tools.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -1,8 +1,8 @@
 //! Records a fleet's child processes on disk. If the process that owns the fleet is killed, the next fleet to start
 //! stops the orphaned children.
 //!
-//! Each fleet has one file, in a folder that only this user can write. The cleanup skips a fleet whose owning process
-//! is still alive.
+//! Each fleet has one file, in a folder that only this user can write to. A fleet's children are left alone while the
+//! process that owns the fleet is alive.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};

@@ -13,8 +13,8 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 
-/// This range is below the ephemeral ports that the kernel assigns to outgoing connections. While a killed process is
-/// down, no outgoing connection can therefore take its port.
+/// This range is below the ephemeral ports that the kernel assigns to outgoing connections. So an outgoing connection
+/// cannot take the port of a process that was killed and will be restarted.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 48;
 
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_and_a_block_has_one_owner() {
+    fn no_port_is_allocated_twice_and_a_block_cannot_be_locked_twice() {
         let (one, two) = (free(60).unwrap(), free(60).unwrap());
         assert!(one.iter().all(|port| !two.contains(port)));
         // The lock belongs to a socket, so a second attempt fails even in the same process.

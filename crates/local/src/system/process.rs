@@ -72,8 +72,8 @@ impl Process {
         env.push((key.to_owned(), value.to_owned()));
     }
 
-    /// Starts the process in its own session, so that a Ctrl-C at the terminal reaches only the process that owns the
-    /// fleet.
+    /// Starts the process in its own Unix session. A Ctrl-C at the terminal then reaches only the parent process,
+    /// which owns the fleet.
     pub(crate) fn start(&self) -> Result<()> {
         self.start_in(&mut self.state.lock())
     }
@@ -81,10 +81,10 @@ impl Process {
     fn start_in(&self, state: &mut State) -> Result<()> {
         state.poll_exit();
         ensure!(state.child.is_none(), "{} is already running", self.name);
-        // A separate session also gives each process a fair share of the CPU. Linux's autogroups divide the CPU equally
-        // among sessions, and every PostgreSQL process has its own session. If all nodes and agents shared one
-        // session, together they would get only as much CPU as one backend. They would then fail to renew their
-        // leases.
+        // A separate Unix session also gives each process a fair share of the CPU. Linux's autogroups divide the CPU
+        // equally among Unix sessions, and every PostgreSQL process calls `setsid` to get its own. If all nodes and
+        // agents shared one Unix session, together they would get only as much CPU as one backend. They would then
+        // fail to renew their leases.
         let mut setsid = Command::new(SETSID);
         setsid.arg(&self.program);
         ensure!(self.program.is_file(), "{} is missing", self.program.display());

@@ -13,7 +13,8 @@ use tonic::{Request, Streaming};
 
 /// Far longer than any step needs.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// A drain timeout longer than the test, so that the test fails if the node waits for it.
+/// Sets the drain timeout to an hour. If the node waited for that timeout instead of exiting when its calls finish,
+/// the test would fail.
 const DRAIN: &str = "[runtime]\ndrain_ms = 3600000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -20,13 +20,14 @@ struct ConnectionState {
     is_cut: AtomicBool,
     connection: AtomicWaker,
     is_watched: AtomicBool,
-    /// Two counters of sends in flight. A new send is counted in `in_flight[phase]`. Each stall check flips `phase`
-    /// between 0 and 1.
+    /// Two counters of unfinished sends. A new send is counted in `in_flight[phase]`, and each stall check flips
+    /// `phase` between 0 and 1. So the other counter holds the sends that began before the last check.
     in_flight: [AtomicUsize; 2],
     phase: AtomicUsize,
 }
 
-/// The stall monitor's weak reference, which does not keep a closed connection's state alive.
+/// A weak reference to a connection, for the task that checks it for stalls. It does not keep a closed connection's
+/// state alive.
 #[derive(Debug)]
 pub struct StallMonitor(Weak<ConnectionState>);
 
@@ -59,7 +60,8 @@ impl ConnectionHandle {
         is_first.then(|| StallMonitor(Arc::downgrade(&self.0)))
     }
 
-    /// Whether a send has been in flight since before the previous check. Only the monitor's owner may call this.
+    /// Whether a send that began before the previous check is still unfinished. Only the task that holds the
+    /// [`StallMonitor`] may call this.
     pub fn check_stalled(&self) -> bool {
         let before = 1 - self.0.phase.load(Ordering::Relaxed);
         let is_stuck = self.0.in_flight[before].load(Ordering::Relaxed) > 0;

@@ -36,8 +36,8 @@ static ALLOCATOR: Counting = Counting;
 
 const TENANTS: u64 = 1_000;
 const NEW_BYTES_MAX: usize = 1_650;
-/// A deserialized `State` is smaller than a newly built one. Equal names share one allocation, and the nodes of its
-/// maps are full.
+/// A deserialized `State` is smaller than a newly built one, because equal names share one allocation and the maps'
+/// tree nodes are fully packed.
 const READ_BYTES_MAX: usize = 1_500;
 
 /// This is the binary's only test, so that no other test's memory is counted.

@@ -11,8 +11,8 @@ use reeve_proto::v1::GetAdmissionRequest;
 
 use crate::hba::access::{Allowlists, Blocked};
 
-/// The timeout for all attempts together. Each attempt has a much shorter timeout of its own. If a registry node does
-/// not respond within that time, the client tries again and allows more time.
+/// The total timeout of a fetch, including retries. The API client starts with a much shorter timeout per attempt. If
+/// a registry node does not respond in time, the client retries with a longer timeout.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The registry's response to `GetAdmission`.

@@ -46,7 +46,7 @@ struct Offer {
 #[derive(Clone, Copy)]
 struct Applied {
     version: u64,
-    /// The offered version that caused the fetch. The fetched list is at least as new.
+    /// The version that the registry had announced when the fetch began. The fetched list is at least as new.
     requested: u64,
 }
 
@@ -58,8 +58,8 @@ impl Applied {
 
 impl Admission {
     /// Starts the tasks. They fetch nothing until [`Admission::offer`] is first called, which happens after a
-    /// successful `SyncReplication` call. A registry that is too old for `GetAdmission` does not support
-    /// `SyncReplication` either, so the tasks never call such a registry.
+    /// successful `SyncReplication` call. Every registry that supports `SyncReplication` also supports
+    /// `GetAdmission`, so the tasks never call a registry that is too old.
     pub fn start(api: Api, host: Host) -> Admission {
         let (offered, offers) = watch::channel(Offer::default());
         let confirmed = Arc::new(AtomicU64::new(0));
@@ -158,8 +158,8 @@ async fn fetch_and_apply(api: &Api, host: &Host) -> Result<u64, Error> {
 
 /// Ends sessions that are no longer admitted, after every change of the list and also periodically.
 ///
-/// Sweeping only after a change would miss sessions. A client may finish logging in long after PostgreSQL checked the
-/// HBA rules, and a standby learns of a changed password only from the WAL.
+/// The periodic sweep is needed for two reasons. A client may finish logging in long after PostgreSQL checked the old
+/// HBA rules. Also, a changed password reaches a standby through the WAL, independently of the list.
 async fn sweep(host: Host, mut applied: watch::Receiver<Option<Applied>>) {
     let mut sweeper = SessionSweeper::default();
     loop {

@@ -1,8 +1,8 @@
 //! Ends sessions that would no longer be admitted.
 //!
-//! On a primary, the sweeper ends only the sessions of blocked tenants. Any other change there is made by a step, and
-//! that step ends the affected sessions itself. A standby runs no steps, so on a standby the sweeper also ends a
-//! session if:
+//! On a primary, the sweeper ends only the sessions of blocked tenants. Any other change of access is made by an
+//! operation's step, which ends the affected sessions on the primary itself. Steps do not run on standbys, so on a
+//! standby the sweeper also ends a session if:
 //!
 //! - its address is no longer allowed,
 //! - its database was dropped or replaced, or
@@ -50,7 +50,8 @@ impl SessionSweeper {
         }
         let sessions = sqlx::query_as(SESSIONS).bind(PROBE).fetch_all(host.server()).await;
         let sessions: Vec<Session> = sessions.inspect_err(|_| self.passwords.clone_from(&earlier))?;
-        // Read the rules after the sessions, so that no session is checked against rules from before it began.
+        // List the sessions first and read the access rules afterwards. Otherwise a new session could be checked
+        // against older rules than the ones that admitted it.
         let (mode, blocked) = (host.mode(), host.hba().blocked());
         let mut ended = Vec::new();
         for (pid, tenant, address, password) in sessions {

@@ -1,8 +1,8 @@
 //! Reads PostgreSQL's log, and spools its audit records as hash-chained segments.
 //!
 //! The collector writes the segments first, and then replaces the state file. That file holds both the head of the
-//! chain and the position in the log, so the two always advance together. After a crash, each log line therefore
-//! either has its records in the chain or is read again.
+//! chain and the position in the log, so the two always advance together. After a crash, the collector therefore
+//! rereads exactly those log lines whose records are not in the chain yet.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,7 +86,8 @@ impl Saved {
         disk::write_durably(&folder.join(STATE_FILE), &serde_json::to_vec(self)?)
     }
 
-    /// Reads the state file. If there is none, starts at the end of the log and continues the newest segment's chain.
+    /// Reads the state file. If the file is missing or unreadable, creates a state that starts at the end of
+    /// PostgreSQL's log and continues the hash chain from the newest spooled segment.
     fn open(folder: &Path, logs: &Path) -> Saved {
         if let Some(saved) = Saved::read(folder) {
             return saved;
@@ -219,8 +220,8 @@ impl Collector {
             }
             batch = read?;
         }
-        // Copy the owners only after reading the lines. The agent learns who owns a login before that login can
-        // appear in the log, so the copy then has an owner for every login in those lines.
+        // `owners` maps each personal login to its person. The agent adds a login to the map before that login can
+        // appear in the log. Copy the map after reading the lines, so that it covers every login in those lines.
         let (owners, reported) = {
             let shared = auditing.shared.lock();
             let mut owners = shared.owners.clone().unwrap_or_default();
@@ -307,7 +308,7 @@ mod tests {
     use crate::release_data::{RELEASE_0_2, RELEASE_0_3, agent_folder};
 
     #[test]
-    fn chain_state_written_by_earlier_releases_opens() {
+    fn state_files_from_earlier_releases_can_be_read() {
         for (release, sequence) in [(RELEASE_0_2, 12), (RELEASE_0_3, 23)] {
             let saved = Saved::read(&agent_folder(release, "vn-1").path().join("audit")).unwrap();
             assert_eq!((saved.sequence, saved.hash.len(), saved.was_lost), (sequence, 32, false));

@@ -18,8 +18,8 @@ pub(super) const LINE_BYTES_MAX: u64 = 16 << 20;
 const START_BYTES: usize = 4_096;
 const TAIL_BYTES: u64 = 256;
 
-/// How far each log file has been read. A single position for all files would require that new files always sort last.
-/// But the file names are timestamps, so after the clock is set back, a new file sorts before older files.
+/// How far each log file has been read. Each file needs its own position, because a new file does not always sort
+/// last: the file names are timestamps, and the clock may be set back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor(BTreeMap<String, Position>);
 
@@ -28,7 +28,7 @@ struct Position {
     offset: u64,
     /// A checksum of the bytes before `offset`.
     tail: Option<u32>,
-    /// PostgreSQL has closed the file, and all of it was read.
+    /// True once PostgreSQL has closed the file and all of it has been read.
     is_finished: bool,
     last_ms: i64,
     /// When a file is read again, lines up to this time are skipped because they were already recorded.
@@ -63,7 +63,7 @@ impl Cursor {
         position.is_some_and(|position| position.is_finished && position.offset >= bytes)
     }
 
-    /// Reads the new lines. `current` is the text of `current_logfiles`, read before this call.
+    /// Reads the new lines. The caller must first read PostgreSQL's `current_logfiles` and pass its text as `current`.
     pub(super) fn advance(&mut self, folder: &Path, current: &str) -> io::Result<Batch> {
         let (found, mut batch) = (names(folder)?, Batch::default());
         // The files are missing while the data directory is being replaced. They come back with the new directory.

@@ -22,7 +22,7 @@ use crate::members::standbys::STANDBY;
 
 /// How long a login's owner is remembered after the login expires. The login's last session may outlast the expiry.
 const OWNER_KEPT_MS: i64 = 3_600_000;
-/// A statement is recorded for at most this many of the tenants that it names.
+/// A statement gets one record for each tenant that it names, up to this many tenants.
 const TENANTS_MAX: usize = 8;
 /// The commands that can change a setting, in addition to `set_config`.
 const SETTERS: [&str; 12] = [
@@ -62,12 +62,12 @@ struct Session {
     #[serde(default)]
     emergency_user: Option<String>,
     is_own: bool,
-    /// The session is from the agent's pool and serves many operations, so each script states which operation it is
-    /// for.
+    /// True if the session comes from the agent's connection pool. Such a session serves many operations, so each SQL
+    /// script in it carries its own operation id.
     is_pooled: bool,
     operation: String,
-    /// Hashes of the statements that PostgreSQL logged last, computed without the literals. The interpreter uses the
-    /// hashes to skip pgaudit's entries for the same statements.
+    /// Hashes of the statements in the last query that PostgreSQL logged, ignoring their literals. pgaudit may log the
+    /// same statements again, and the interpreter uses these hashes to skip the duplicates.
     #[serde(default)]
     logged: HashSet<u64>,
     /// Hashes of the full texts that were logged. They are not saved, because a text may hold a password.
@@ -88,8 +88,8 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Adds the record, or counts it if an equal record was already added. Any client can cause thousands of equal
-    /// records.
+    /// Adds the record. If an equal record was already added, only raises that record's count, because any client can
+    /// cause thousands of equal records.
     pub(super) fn push_counted(&mut self, record: Record) {
         let who =
             (&record.role, &record.database, &record.client, &record.application_user, &record.operation_id);
@@ -127,7 +127,8 @@ impl Interpreter {
             Some(why) => {
                 let unknown = Session::default();
                 let session = self.sessions.get(&line.session_id).unwrap_or(&unknown);
-                // Do not attribute the gap to a client that is still logging in, because it may claim any name.
+                // Part of this line was lost. Do not attribute the loss to a client that is still logging in, because
+                // such a client can claim any user name.
                 found.push_counted(match line.is_logging_in() {
                     true => Problem::LogLost.record(why),
                     false => Problem::LogLost.record_from(self.base(line, session), why.clone()),
@@ -198,8 +199,8 @@ impl Interpreter {
             Event::Authenticated(os_user) => session.os_user = printable(os_user.unwrap_or_default()),
             Event::Authorized(application_name) => {
                 self.log_in(line, application_name, session, found);
-                // Read the object names from the catalog now, before this person can drop objects. Records show only
-                // names that are known from a catalog.
+                // Records show an object's name only if the name was found in the database's catalog. Read the
+                // catalog now, before the person who logged in can drop any objects.
                 if !session.is_own && is_fully_logged(&line.user) && !is_routine(&line.user) {
                     redactor.refresh(&line.dbname, true);
                 }
@@ -287,8 +288,8 @@ impl Interpreter {
         if let Some(operation) = self.operations.get(&line.user) {
             session.operation.clone_from(operation);
         }
-        // A client can give a false name. So accept a person's name only from a superuser on the local socket, who
-        // could edit the log anyway.
+        // `reeve-agent psql` puts the person's name into `application_name`, but any client could forge it. Trust the
+        // name only from a superuser on the local socket, who could edit the log anyway.
         if line.user == marks::SUPERUSER && !session.is_own && !session.os_user.is_empty() {
             session.emergency_user = emergency_psql::user_in(application_name).map(|user| printable(&user));
         }
@@ -501,9 +502,9 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
             let detail = format!("a statement of {} changes {name}", base.role);
             Problem::LoggingChanged.record_from(record.clone(), detail)
         });
-        // A statement that names the audit role may change which tables are audited. Do not report such a statement
-        // in a migration, because the migration's transaction also restores the audit role's grants on the audited
-        // tables.
+        // pgaudit audits the tables on which the audit role has grants, so a statement that names this role may
+        // change which tables are audited. Do not report such a statement in a migration, because the migration's
+        // transaction also restores those grants.
         let unmarks = *kind == Kind::Role && !session.is_own && !runs_files(&base.role);
         let tampering = tampering.or_else(|| {
             let detail = format!("a statement of {} may change which tables are audited", base.role);
@@ -521,8 +522,8 @@ fn record_all(base: &Record, session: &Session, text: &str, statements: &[Statem
     }
 }
 
-/// The scopes that a statement may have changed. `audit_watch` uses them to tell logged catalog changes from unlogged
-/// ones.
+/// Returns the sets of objects that a statement may have changed. `audit_watch` uses them to find catalog changes that
+/// no logged statement explains.
 fn scopes(
     base: &Record,
     session: &Session,

@@ -51,7 +51,7 @@ fn unready(world: &TestCluster, serial: u64) -> Option<(Cause, Stamp)> {
 }
 
 #[test]
-fn a_transition_is_recorded_once_and_sent_to_watchers() {
+fn a_change_of_readiness_is_recorded_once_and_sent_to_watchers() {
     let mut world = TestCluster::hospital();
     assert!(tell(&mut world, "vn-1", vec![(tenant(1), inside()), (tenant(2), inside())]).is_none());
     let applied = tell(&mut world, "vn-1", vec![(tenant(1), not(Cause::TurnedAway)), (tenant(2), inside())]);
@@ -83,7 +83,7 @@ fn a_transition_is_recorded_once_and_sent_to_watchers() {
 }
 
 #[test]
-fn the_audit_log_names_every_tenant_of_a_report() {
+fn the_audit_log_names_every_tenant_in_a_readiness_report() {
     let turned = |serial: u64| ReadinessChange {
         tenant: tenant(serial),
         cause: [None, Some(Cause::Full), Some(Cause::Schema)][serial as usize % 3],
@@ -260,7 +260,7 @@ fn a_databases_isolation_check_expires_even_if_its_instance_was_checked_recently
 }
 
 #[test]
-fn checks_stay_valid_longer_on_a_server_with_more_tenants() {
+fn check_results_stay_valid_longer_on_a_server_with_more_tenants() {
     let since = |tenants: u64, tried_ms: u64, audited_ms: u64| {
         let mut world = TestCluster::hospital();
         world.now += 10_000_000;

@@ -29,8 +29,8 @@ fn start(world: &mut TestCluster, to: Option<&str>) -> Result<OperationId, Refus
     })
 }
 
-/// Returns the groups that have HBA rules for tenant 1. Also checks that `cache` returns the correct admission version
-/// for each group.
+/// Returns the groups that have HBA rules for tenant 1. Also checks for each group that `cache` returns the same
+/// version as the uncached `admission::version`.
 fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
     let state = &world.state;
     let mut found = Vec::new();
@@ -43,7 +43,7 @@ fn admitted(world: &TestCluster, cache: &mut VersionCache) -> String {
 }
 
 #[test]
-fn the_database_copy_kept_by_a_move_is_not_an_orphan_after_its_tenant_is_deleted() {
+fn the_database_that_a_move_leaves_on_the_source_is_no_orphan_even_after_the_tenant_is_deleted() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     assert_eq!(world.finish(&moved), Status::Done);
@@ -71,7 +71,7 @@ fn the_database_copy_kept_by_a_move_is_not_an_orphan_after_its_tenant_is_deleted
 }
 
 #[test]
-fn a_move_has_one_history_mark_even_after_its_operation_has_left_the_state() {
+fn a_move_appears_once_in_the_history_even_after_its_operation_is_removed_from_state() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     assert_eq!(world.finish(&moved), Status::Done);
@@ -91,7 +91,7 @@ fn a_move_has_one_history_mark_even_after_its_operation_has_left_the_state() {
 }
 
 #[test]
-fn the_undo_of_a_restore_has_its_own_history_mark() {
+fn undoing_a_restore_appears_separately_in_the_history() {
     let mut world = archiving();
     world.back_up(1);
     let restore = world.start_restore(1, backup::restore::Point::Latest).unwrap();
@@ -105,7 +105,7 @@ fn the_undo_of_a_restore_has_its_own_history_mark() {
 }
 
 #[test]
-fn health_shows_that_writes_are_refused_between_the_freeze_and_the_switch_of_an_offline_move() {
+fn a_tenants_health_shows_that_writes_are_refused_while_an_offline_move_has_frozen_them() {
     let mut world = archiving();
     let moved = start(&mut world, None).unwrap();
     for (goal, is_frozen) in [(Goal::OpenDoors, false), (Goal::LoadDatabase, true), (Goal::DropRoles, false)]

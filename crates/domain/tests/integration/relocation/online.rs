@@ -1,4 +1,5 @@
-//! Tests online moves, and imports that keep receiving changes from their source database until the switch.
+//! Tests online moves and online imports. Both keep copying changes from the source database until the "switch" to the
+//! new database. Just before the switch of a move, the agent requests a "hold", which pauses the clients.
 
 use reeve_domain::backup::restore::Import;
 use reeve_domain::backup::restore::differences::Accept;
@@ -77,8 +78,8 @@ fn import(world: &TestCluster, mode: SwitchMode) -> backup::Command {
     }))
 }
 
-/// Samples of the commands that have optional fields for online moves, with those fields set. Each sample comes with
-/// the name of its golden file.
+/// Sample commands in which the optional fields for online moves are set. Each sample comes with the name of its
+/// golden file.
 pub fn grown_commands() -> Vec<(&'static str, Command)> {
     let mut world = archiving();
     let moving = backup::Command::Move(order(OperationId::from_random(2), EVERY_OPTION));
@@ -179,7 +180,7 @@ fn at_work(world: &TestCluster, id: &OperationId, moving: Option<MoveProgress>) 
     liveness
 }
 
-/// Runs one round of the leader's controller, which times out overdue steps. Returns the last entry that it applied.
+/// Times out the overdue steps, as one round of the leader's controller would. Returns the result of the last timeout.
 fn supervise(world: &mut TestCluster, liveness: &AgentLiveness) -> Option<Applied> {
     let mut last = None;
     for timeout in operation::plan::plan(&world.state, liveness, Stamp(world.now)) {
@@ -303,7 +304,7 @@ fn a_pause_limit_refuses_an_offline_move_of_unknown_length() {
 }
 
 #[test]
-fn the_plan_decides_between_online_offline_and_failure() {
+fn the_plan_decides_whether_a_move_runs_online_runs_offline_or_fails() {
     let limit = Options { max_pause_ms: Some(1_000), ..AUTOMATIC };
     let online_only = Options { online_only: true, ..AUTOMATIC };
     for (options, has_obstacle, pause_ms, expected) in [
@@ -364,7 +365,7 @@ fn planning_a_move_neither_locks_the_tenant_nor_interrupts_a_backup() {
 }
 
 #[test]
-fn the_switch_waits_for_its_window_or_its_operator() {
+fn the_switch_waits_for_the_maintenance_window_or_for_an_operator() {
     for (switch_mode, expected) in [
         (SwitchMode::Automatic, "maintenance window"),
         (SwitchMode::Manual, "reeve tenant switch cho-ray"),
@@ -500,7 +501,7 @@ fn a_rollback_undoes_the_steps_on_the_source_before_the_steps_on_the_target() {
 }
 
 #[test]
-fn following_changes_survives_restarts_and_an_outage_of_the_target_but_not_a_lasting_error() {
+fn the_step_that_copies_changes_survives_restarts_and_a_target_outage_but_not_a_lasting_error() {
     let (mut world, id) = following(MANUAL);
     for _ in 0..100 {
         world.now += HOUR;
@@ -541,7 +542,7 @@ fn backups_run_during_an_online_move_and_the_switch_preempts_only_scheduled_back
 }
 
 #[test]
-fn a_move_that_follows_changes_does_not_count_towards_its_servers_limit() {
+fn a_move_that_is_copying_changes_does_not_count_towards_the_servers_operation_limit() {
     let (mut world, _) = following(MANUAL);
     world.limit(1, 1);
     let deletion = world.start_delete(2, true).unwrap();
@@ -582,7 +583,7 @@ fn if_the_final_backup_fails_the_move_succeeds_but_a_move_back_is_impossible() {
 }
 
 #[test]
-fn a_suspension_survives_a_move_and_a_refused_rotation_suggests_cancelling_the_move() {
+fn during_a_move_a_tenant_can_be_suspended_but_its_password_cannot_be_rotated() {
     let (mut world, id) = following(MANUAL);
     let credential = &world.state.tenants[&tenant(1)].credential;
     let leaked = Rotate {
@@ -650,7 +651,7 @@ fn a_tenant_can_be_recovered_when_its_source_is_lost_during_the_pause() {
 }
 
 #[test]
-fn a_move_is_stalled_only_if_it_cannot_apply_changes_catch_up_or_switch() {
+fn a_move_is_stalled_only_if_it_cannot_apply_changes_or_catch_up_or_switch() {
     let progress = |phase, remaining_ms, switch_attempts| {
         Some(MoveProgress { phase: Some(phase), remaining_ms, switch_attempts, ..MoveProgress::default() })
     };
@@ -695,7 +696,7 @@ fn a_drain_passes_its_options_to_the_move_of_each_tenant() {
 }
 
 #[test]
-fn an_import_that_follows_its_source_activates_the_tenant_after_the_copy_is_finished() {
+fn an_online_import_activates_the_tenant_after_the_copy_is_finished() {
     let mut world = archiving();
     world.backup(import(&world, SwitchMode::Manual)).unwrap();
     let id = world.operation(9);

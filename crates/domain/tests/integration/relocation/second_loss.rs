@@ -1,4 +1,5 @@
-//! Tests the loss of a recovery's target, during the recovery or soon after it.
+//! A recovery restores the tenants of a lost group into a target group. These tests also lose the target group, during
+//! the recovery or soon after it.
 
 use reeve_domain::backup::Command as Backup;
 use reeve_domain::backup::restore::Source;
@@ -14,7 +15,7 @@ use crate::backup::wal_archive::{report, send};
 use crate::cluster::registry_restore::agent_records::merged;
 use crate::fixture::{TestCluster, name};
 
-/// Starts to recover bach-mai (2), which has no backup, from vn-1 into vn-2.
+/// Starts to recover tenant 2 (bach-mai) from the lost group vn-1 into vn-2. The tenant has no backup.
 fn recovering() -> TestCluster {
     let mut world = lost();
     world.state.cluster.version = RELEASE_0_4;
@@ -27,7 +28,7 @@ fn recovering() -> TestCluster {
     world
 }
 
-/// Loses vn-2, and starts its recovery into vn-3.
+/// Fences vn-2 as if that group were lost, and starts to recover its tenants into vn-3.
 fn recover_again(world: &mut TestCluster) -> OperationId {
     world.say(Command::FenceGroup { group: name("vn-2") }).outcome.unwrap();
     let order = Start {
@@ -61,7 +62,7 @@ fn assert_recovers(world: &mut TestCluster, operation: &OperationId) {
 }
 
 #[test]
-fn a_recovery_that_was_open_in_the_registrys_backup_is_repeated_from_the_first_archive() {
+fn after_a_registry_restore_an_unfinished_recovery_is_repeated_from_the_original_groups_archive() {
     let mut world = recovering();
     world.state = merged(&world.state, Vec::new()).0;
     let operation = recover_again(&mut world);
@@ -70,7 +71,7 @@ fn a_recovery_that_was_open_in_the_registrys_backup_is_repeated_from_the_first_a
 }
 
 #[test]
-fn the_first_archive_is_read_if_the_targets_archive_lacks_the_tenant() {
+fn the_original_groups_archive_is_read_if_the_targets_archive_lacks_the_tenant() {
     let mut world = recovering();
     world.now += HOUR;
     let archived = report(&world, "vn-2", &[(0, world.now)]);

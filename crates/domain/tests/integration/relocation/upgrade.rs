@@ -167,7 +167,7 @@ fn an_upgrade_refuses_a_target_that_no_tenant_could_use_and_warns_of_other_probl
 }
 
 #[test]
-fn an_upgrade_moves_in_waves_after_every_trial_has_passed_and_stops_at_a_failure() {
+fn an_upgrade_runs_every_trial_load_then_moves_tenants_in_waves_until_a_move_fails() {
     let mut world = two_versions();
     cordon(&mut world, "vn-2", true);
     for (number, slug) in [(40, "hue"), (41, "vinh"), (42, "yen-bai")] {

@@ -24,7 +24,7 @@ fn stored_chunks(world: &TestCluster) -> String {
     texts.join(" ")
 }
 
-/// Channel `ehr` has versions a, c and e.
+/// Returns a cluster in which the channel `ehr` has been pushed with the versions a, c and e.
 fn pushed_world() -> TestCluster {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.report_folders("vn-1", &[]);
@@ -116,7 +116,7 @@ fn a_first_push_must_include_the_versions_that_tenants_applied_from_an_agents_fo
 }
 
 #[test]
-fn replace_is_not_suggested_when_a_tenant_prevents_it() {
+fn the_replace_flag_is_not_suggested_if_a_tenant_may_be_applying_the_version() {
     let mut world = pushed_world();
     create(&mut world, "ehr", 0).unwrap();
     let refusal = world.push("a2", push_of("a2 c e")).unwrap_err().to_string();
@@ -181,7 +181,8 @@ fn storage_is_limited_and_expired_chunks_make_room() {
         let refused = world.say(Command::UploadSchemaChunks(Upload { chunks })).outcome;
         assert!(refused.unwrap_err().to_string().starts_with("chunks[0]: "));
     }
-    // Fill the store with clones of one chunk. They share their bytes, so the test needs little memory.
+    // Fill `schema_chunks` to its limit with clones of one chunk. The clones share their bytes, so the test needs
+    // little memory.
     let filler = schema::StoredChunk {
         chunk: Chunk::new(vec![7; CHUNK_BYTES_MAX]),
         unused_since: Some(world.state.clock),
@@ -253,7 +254,7 @@ fn a_tenant_is_placed_where_its_schema_can_be_applied() {
 }
 
 #[test]
-fn a_pushed_channel_wins_over_an_unusable_folder() {
+fn an_agents_unusable_folder_is_ignored_if_the_channel_was_pushed() {
     let mut world = pushed_world();
     let agent = name("vn-1");
     let mut facts = world.state.groups[&agent].members[0].facts.clone();
@@ -263,7 +264,7 @@ fn a_pushed_channel_wins_over_an_unusable_folder() {
 }
 
 #[test]
-fn schemas_need_cluster_version_9_and_stay_out_of_signed_records() {
+fn schemas_need_cluster_version_9_and_are_omitted_from_the_records_that_agents_keep() {
     let mut world = TestCluster::with_regions(&["vn"]);
     world.state.cluster.version = version::RELEASE_0_1 - 1;
     let refused = [

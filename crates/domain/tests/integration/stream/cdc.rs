@@ -95,7 +95,7 @@ fn upgrade_agents(world: &mut TestCluster) {
     announce_steps(world, &[cdc::CAPABILITY]);
 }
 
-/// Makes every agent also announce these steps.
+/// Adds `steps` to the capabilities that every agent announces.
 pub fn announce_steps(world: &mut TestCluster, steps: &[&str]) {
     let members = world.state.groups.values().flat_map(|group| group.members.clone());
     for mut member in members.collect::<Vec<_>>() {
@@ -180,7 +180,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     all
 }
 
-/// Extends the sample log of all commands. The added commands create, report on, refuse and change streams.
+/// Adds the commands of change streams to the sample log that `crate::full_log` builds.
 pub fn add_to_log(world: &mut TestCluster) {
     upgrade_agents(world);
     world.say(allow_loopback(true));
@@ -270,8 +270,8 @@ fn a_sink_is_remembered_after_its_stream_and_its_tenant_are_gone() {
         family(world, 1).sinks.into_iter().map(|(_, sink)| sink.url).collect()
     };
     assert_eq!(urls(&world), ["http://localhost:10", "http://localhost:9"]);
-    // Release 0.2 stored no former sinks, which leaves the audit log as the only source. The log shows the sink of
-    // the tenant's own stream, but not the sink of the channel's stream.
+    // Release 0.2 did not store former sinks in State, so they can be found only in the audit log. The log shows the
+    // sink of the tenant's own stream, but not the sink of the channel's stream.
     world.state.former_sinks.clear();
     assert_eq!(urls(&world), ["http://localhost:10"]);
 }
@@ -346,7 +346,7 @@ fn only_significant_changes_in_the_primarys_report_are_committed() {
 }
 
 #[test]
-fn a_stream_that_may_no_longer_send_is_shown_as_stopped_or_paused() {
+fn a_stream_that_is_no_longer_allowed_to_send_is_shown_as_stopped_or_paused() {
     let mut world = world();
     done(&mut world, create(of_channel(1)));
     let [first, third] = [1, 3].map(|number| streams_of(&world, number).remove(0).id);
@@ -485,7 +485,7 @@ fn restoring_or_moving_a_tenant_starts_a_new_generation_and_deleting_it_ends_the
 }
 
 #[test]
-fn a_channels_stream_covers_later_tenants_but_not_copies() {
+fn a_channels_stream_covers_tenants_that_are_created_later_but_not_clones() {
     let mut world = world();
     done(&mut world, create(of_channel(1)));
     done(&mut world, create(own(2)));

@@ -22,7 +22,7 @@ use crate::stream::cdc::{
 use crate::tenant::erase;
 use crate::tenant::lineage::family;
 
-/// A cluster in which this spec's streams are accepted, and whose agents support edits.
+/// Returns a cluster whose agents support edits and have accepted the streams that `spec` defines.
 fn running(spec: Spec) -> TestCluster {
     let mut world = world();
     announce_steps(&mut world, &[cdc::EDIT_CAPABILITY]);
@@ -80,7 +80,8 @@ fn check(world: &mut TestCluster, stream: &StreamId, proposal: u64, error: &str)
     })
 }
 
-/// Returns the tables of each earlier rule set that is still sent to this tenant's agent.
+/// An edit replaces a stream's rules (its tables and its mask). The earlier rules are kept until the agent has applied
+/// the edit. Returns the tables of each set of earlier rules that is still kept for this tenant.
 fn earlier(world: &TestCluster, number: u64) -> Vec<String> {
     let stream = streams_of(world, number).remove(0);
     edits(world).earlier_of(&stream).map(|old| old.tables.join(" ")).collect()
@@ -104,7 +105,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn an_edit_of_tables_takes_effect_atomically_after_its_check() {
+fn an_edit_of_the_table_list_takes_effect_atomically_once_the_agent_has_checked_it() {
     let mut world = running(own(1));
     report(&mut world, &id(1), |seen| seen.position = Some(at(7, 1)));
     let hash = |world: &TestCluster| edits(world).rules_hash(&streams_of(world, 1)[0]);

@@ -328,8 +328,8 @@ fn extend(log: &mut EventLog, subjects: &str) {
     }
 }
 
-/// Delivers events during the given range of seconds, and skips events with subject `x`. For each request, returns the
-/// second in which it was sent and the event's position in the log.
+/// Simulates deliveries during `seconds`, and skips events with subject `x`. Returns one pair for each request: the
+/// time in seconds at which it was sent, and the event's position in the log.
 fn deliver(
     delivery: &mut Delivery,
     log: &EventLog,
@@ -351,7 +351,7 @@ fn down(retry_after_ms: u64) -> Outcome {
 }
 
 #[test]
-fn a_rejected_event_blocks_only_its_subject_even_after_a_leader_change() {
+fn a_rejected_event_blocks_only_events_with_the_same_subject_even_after_a_leader_change() {
     let log = log_of("abxaba");
     let mut delivery = Delivery::default();
     let rejects_first = |position| match position {
@@ -384,7 +384,7 @@ fn an_endpoint_that_is_down_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn events_that_leave_the_log_undelivered_are_counted_and_alerted() {
+fn undelivered_events_that_drop_out_of_the_log_are_counted_and_raise_an_alert() {
     let mut log = log_of("a");
     let mut delivery = Delivery::default();
     deliver(&mut delivery, &log, 0..1, |_| down(0));

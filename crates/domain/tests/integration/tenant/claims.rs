@@ -1,4 +1,4 @@
-//! Tests changes to a tenant's claims and settings.
+//! Tests changes to a tenant's settings and claims. A claim is a name that resolves to the tenant, such as a domain.
 
 use reeve_domain::cluster::registry_restore::RestoreConflict;
 use reeve_domain::cluster::version;
@@ -79,7 +79,7 @@ fn refused_claims_change_nothing() {
 }
 
 #[test]
-fn a_tenant_can_resume_even_if_its_withheld_claim_was_already_added_by_hand() {
+fn a_tenant_can_resume_even_if_a_claim_that_a_registry_restore_withheld_was_added_by_hand() {
     let mut world = TestCluster::hospital();
     let tenant = TenantId::from_random(1);
     let mut disputed = world.state.tenant(&tenant).unwrap().clone();

@@ -96,7 +96,7 @@ fn a_failed_erasure_leaves_nothing_to_restore_and_can_be_repeated() {
 }
 
 #[test]
-fn a_forgotten_tenant_is_erased_from_every_store_by_its_id() {
+fn a_tenant_that_the_registry_no_longer_knows_is_erased_from_every_store_by_its_id() {
     let mut world = cluster();
     world.backup(add_store("eu", "eu")).unwrap();
     delete(&mut world, 1, true);

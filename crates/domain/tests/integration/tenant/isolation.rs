@@ -1,4 +1,5 @@
-//! Tests how agents' reports open and close findings, which findings block a tenant, and that scans are read-only.
+//! A finding is a violation of tenant isolation that an agent has reported. These tests check how findings are opened
+//! and closed, and which findings block a tenant. They also check that scans are read-only.
 
 use reeve_domain::machine::frozen_text::ORPHANED;
 use reeve_domain::machine::operation::{Goal, Outcome, SchedulingOptions, Status};
@@ -167,7 +168,7 @@ fn a_tenant_created_during_a_check_is_not_reported_as_unknown() {
 }
 
 #[test]
-fn a_truncated_list_keeps_findings_open_only_for_its_tenant_and_rule() {
+fn unlisted_findings_stay_open_only_for_the_tenant_and_rule_whose_list_was_truncated() {
     let mut world = two();
     let setting = |of, n| found(Rule::RoleSetting, Some(of), &format!("role {of}: setting {n}"));
     let more = |of| ObservedFinding::more(Rule::RoleSetting, Some(id(of)));

@@ -18,7 +18,7 @@ use crate::backup::mask::{announce_capability, go_live, make_copy};
 use crate::compliance::{assert_line, report};
 use crate::fixture::{TestCluster, name};
 
-/// A tenant's family of copies, as the registry reads it from the audit log.
+/// Builds the tenant's `Family`, which lists its copies, from the audit log in the same way as the registry.
 pub fn family(world: &TestCluster, number: u64) -> Family {
     family_for(world, number, &|_| true)
 }
@@ -41,8 +41,8 @@ fn family_for(world: &TestCluster, number: u64, sees: &dyn Fn(&TenantId) -> bool
     family
 }
 
-/// Copies `original` to tenant `number`, and backs the copy up. If a `rule` is given, it masks every column of the
-/// copy.
+/// Copies tenant `original` to tenant `number`, and backs the copy up. If a `rule` is given, the copy is masked with
+/// that rule.
 fn copy(world: &mut TestCluster, original: u64, number: u64, slug: &str, rule: Option<Rule>) {
     let clone = CloneTenant {
         original: tenant(original),

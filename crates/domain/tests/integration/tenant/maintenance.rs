@@ -1,4 +1,5 @@
-//! Tests maintenance runs: throttling, cancelling, retrying, yielding to other operations, and a check's verdict.
+//! Tests how maintenance runs are throttled, cancelled and retried, and how they yield to other operations. Also tests
+//! how the result of an integrity check is decided.
 
 use reeve_domain::group::integrity::{self, Check, Reports};
 use reeve_domain::ids::MaintenanceId;
@@ -135,7 +136,7 @@ fn maintenance_waits_for_a_backup_or_an_unreachable_agent_and_skips_a_deleted_te
 }
 
 #[test]
-fn maintenance_that_is_preempted_and_then_cancelled_keeps_its_warning_about_leftovers() {
+fn a_warning_about_leftovers_is_kept_when_maintenance_is_preempted_and_then_cancelled() {
     let mut world = cluster();
     world.say(start(1, Kind::Reindex, &[1])).outcome.unwrap();
     advance(&mut world);
@@ -181,7 +182,7 @@ fn maintenance_records_the_invalid_indexes_for_the_undo_of_a_reindex() {
 }
 
 #[test]
-fn a_maintenance_check_succeeds_only_with_a_result_that_answers_its_request() {
+fn a_maintenance_check_succeeds_only_with_a_clean_result_from_after_the_request() {
     let mut world = cluster();
     announce(&mut world, "vn-1", &[integrity::CAPABILITY]);
     let (requested, now) = (Stamp(1_000), Stamp(2_000));

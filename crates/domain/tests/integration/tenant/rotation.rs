@@ -94,7 +94,7 @@ fn run_controller(world: &mut TestCluster) -> usize {
     commands.len()
 }
 
-/// The role and the credential version that a change sends to watchers.
+/// Returns the role and the credential version that the applied log entry sends to watchers.
 fn published_credential(applied: &Applied) -> Option<(String, u64)> {
     applied.events.iter().find_map(|event| match event {
         Event::Resolves(resolution) => Some((resolution.role.clone(), resolution.credential_version)),
@@ -387,8 +387,8 @@ fn only_the_current_password_can_be_read_and_holders_are_bounded() {
     assert!(!holders.iter().any(|h| h.instance == "p0"), "the oldest holder is evicted");
     assert!(holders.iter().any(|h| h.instance == "first"), "one principal must not evict another's holder");
     assert_eq!(behind(&world.state, &tenant(), 2).count(), HOLDERS_PER_PRINCIPAL_MAX + 1);
-    // When a process exits, it acknowledges the next version, which does not exist yet. That removes the process from
-    // the holders.
+    // An exiting process signals that it no longer holds any password by acknowledging the next version, which does
+    // not exist yet. The process is then removed from the holders.
     acknowledge(&mut world, EHR, "p7", 2);
     assert_eq!(world.state.holders[&tenant()].len(), HOLDERS_PER_PRINCIPAL_MAX);
 }

@@ -59,7 +59,7 @@ fn refusal(applied: Applied) -> String {
     applied.outcome.unwrap_err().to_string()
 }
 
-/// Fails the open step, and finishes the undo.
+/// Reports the open step as failed, and then finishes the operation's rollback.
 fn fail_with(world: &mut TestCluster, operation: &OperationId, code: &str) {
     let report = Report { code: code.into(), ..world.report_of(operation, Outcome::Failed).unwrap() };
     world.say_report(report).outcome.unwrap();
@@ -93,7 +93,7 @@ fn a_template_tenant_is_never_active_and_is_removed_whichever_step_fails() {
 }
 
 #[test]
-fn a_template_is_built_on_a_group_with_the_channels_tenants_and_its_agent_must_support_run_command() {
+fn a_template_is_built_on_a_group_that_hosts_the_channels_tenants_and_supports_run_command() {
     let mut world = with_tenants();
     assert!(refusal(world.say(Command::Migration(build(&world, 50, "r6")))).contains("name a new version"));
     world.say(Command::Migration(build(&world, 50, "r7"))).outcome.unwrap();
@@ -105,7 +105,7 @@ fn a_template_is_built_on_a_group_with_the_channels_tenants_and_its_agent_must_s
 }
 
 #[test]
-fn a_rollout_keeps_to_its_job_limit_and_pauses_without_its_runner() {
+fn a_rollout_obeys_its_job_limit_and_pauses_if_no_runner_executes_the_command() {
     let mut world = with_tenants();
     // This becomes the seventh version, although it is named `v2`.
     let two_jobs = |serial| Exec { jobs: 2, ..order(serial, "v2") };
@@ -132,7 +132,7 @@ fn a_rollout_keeps_to_its_job_limit_and_pauses_without_its_runner() {
 }
 
 #[test]
-fn a_failed_command_counts_against_the_budget_and_can_be_skipped() {
+fn a_failed_command_counts_against_the_failure_budget_and_its_tenant_can_be_skipped() {
     let mut world = with_tenants();
     exec(&mut world, Exec { jobs: 1, ..order(7, "r7") }).outcome.unwrap();
     let started = round(&mut world);

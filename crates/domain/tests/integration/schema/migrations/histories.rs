@@ -1,5 +1,6 @@
-//! Tests changes to a channel's migration history: repairs, baselines, migrations added after a dump, and gaps.
-//! Also tests tenants that switch to another channel.
+//! Tests changes to a channel's migration history: repairing a migration, squashing migrations into a baseline, and
+//! adding migrations to a channel that began as a dump. Also tests tenants that switch to another channel, and the
+//! gaps that a switch can leave in their applied versions.
 
 use reeve_domain::cluster::version;
 use reeve_domain::machine::operation::{SchedulingOptions, StepResult};
@@ -115,7 +116,8 @@ fn a_repair_changes_a_migrations_text_and_keeps_its_version_number() {
     assert!(push(&mut world, repair("a b3 c d e f g2", "b g")).unwrap());
     assert_eq!(contents(&world), "a b3 c d e f g2");
 
-    // No tenant has applied g, so g can be replaced. A replacement drops g's earlier checksums; a repair keeps them.
+    // No tenant has applied migration g, so it can be replaced. Unlike a repair, a replacement drops the migration's
+    // earlier checksums.
     let replace = Push { replace: true, ..push_of("a b3 c d e f g3") };
     push(&mut world, replace).unwrap();
     let former = &channel(&world, "ehr").former_checksums;
@@ -145,7 +147,7 @@ fn a_baseline_replaces_old_migration_files_and_never_becomes_a_version() {
         |world: &TestCluster| Some(channel(world, "ehr").baseline.clone()?.migration.file.checksum);
     assert_eq!(baseline(&world).unwrap(), "z2");
 
-    // A second squash may give its baseline the name of the first version, a.
+    // The baseline of a second squash may have the same name as the first version, `a`.
     push(&mut world, squash("a2", "a b c d e f g h i", "")).unwrap();
     assert!(!push(&mut world, push_of("a2")).unwrap());
     assert!(!push(&mut world, push_of("a b c d e f g h i")).unwrap());
@@ -181,8 +183,8 @@ fn a_tenant_changes_only_to_a_channel_that_has_its_migrations() {
     }
     assert_refused(change(&mut world, 1, "none"), "no schema channel none");
 
-    // The refusal for channel `other` suggests repairing b. After that repair, the tenant can switch. Its new channel
-    // accepts both texts of b, because the tenant may have run either.
+    // Channel `other` was refused because its migration `b` differs. Once `b` in `ehr` has been repaired to match,
+    // the tenant can switch. `other` then accepts both texts of `b`, because the tenant may have run either text.
     push(&mut world, repair("a b2 c d e f g", "b")).unwrap();
     change(&mut world, 1, "other").unwrap();
     assert!(channel(&world, "other").former_checksums["b"].contains("b"));

@@ -37,7 +37,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn new_tenants_do_not_get_a_failed_version_until_it_is_rolled_out_to_most_tenants() {
+fn after_a_failed_rollout_new_tenants_get_the_version_only_once_most_tenants_have_it() {
     let (mut world, ehr) = (cluster(), name("ehr"));
     start(&mut world, one_wave());
     assert_eq!(for_new_tenants(&world.state, &ehr), 7);

@@ -82,7 +82,7 @@ fn a_wave_waits_for_the_soak_time_and_for_an_unreachable_agent() {
 }
 
 #[test]
-fn a_rollout_pauses_at_the_first_failure_over_its_budget() {
+fn a_rollout_pauses_as_soon_as_its_failures_exceed_the_budget() {
     let mut world = cluster();
     let order = Start { per_instance: 1, max_failures: Budget::parse("20%").unwrap(), ..one_wave() };
     start(&mut world, order);

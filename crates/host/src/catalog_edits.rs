@@ -1,8 +1,8 @@
 //! The only three direct edits that Reeve makes to PostgreSQL's catalogs. They need a superuser.
 //!
-//! A restore uses two of the edits to keep the backup's values in generated columns and materialized views. These two
-//! are in effect only while the restore loads the rows into a side database. Decision 0032 has the reasons. The third
-//! edit reverts a catalog change that release 0.2 made.
+//! Two of the edits let a restore fill generated columns and materialized views with the backed-up values, instead of
+//! recomputing them. These edits last only while the restore loads rows into a new database that is not in use yet.
+//! Decision 0032 has the reasons. The third edit reverts a catalog change that release 0.2 made.
 
 use reeve_database::backup::restore::computed::CatalogEdits;
 
@@ -25,7 +25,8 @@ const MAKE_ORDINARY: &str = "UPDATE pg_attribute SET attgenerated = '', atthasde
 const MAKE_GENERATED: &str =
     "UPDATE pg_attribute SET attgenerated = 's', atthasdef = true WHERE xmin::text = $1";
 
-/// Replaces a view's query. The second statement makes every session read the query again.
+/// Returns SQL that replaces a view's query. The update of `pg_class` makes every session drop its cached copy of the
+/// query.
 fn set_query(view: i64, action: &str) -> String {
     format!(
         "UPDATE pg_rewrite SET ev_action = ({action}) WHERE ev_class = {view}; \

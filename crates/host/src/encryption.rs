@@ -21,7 +21,7 @@ use crate::handle::Host;
 
 const SYSFS: &str = "/sys";
 const PERIOD: Duration = Duration::from_secs(30);
-/// How long the first heartbeat waits for the first reading.
+/// How long `Detector::start` waits for the first reading, so that the agent's first heartbeat can include it.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 const DEPTH_MAX: u8 = 16;
 /// The prefixes of encrypted devices' UUIDs.
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     /// Writes a sysfs tree. Each device is `NAME[=UUID][>BELOW,BELOW]`, and `DISK/NAME` is a partition.
-    /// In this fake tree, the first device appears to hold the folder `sysfs` itself.
+    /// The first device gets the device number of the folder `sysfs`, so that paths in this folder appear to be on it.
     fn write_tree(sysfs: &Path, devices: &str) {
         let path = |name: &str| match ["sd", "nvme"].iter().any(|disk| name.starts_with(disk)) {
             true => sysfs.join("devices/pci0/block").join(name),

@@ -11,9 +11,9 @@ pub enum Failpoint {
     Before,
     /// The agent has saved a password's checksum, and PostgreSQL does not have the password yet.
     WrittenDown,
-    /// PostgreSQL has the password, and no login has tested it yet.
+    /// PostgreSQL has the password, but the agent has not yet tested it by logging in.
     Set,
-    /// A backup is written but not yet committed, or a side database is loaded but not yet verified.
+    /// A backup is written but not yet committed, or a dump is loaded into a new database but not yet verified.
     Midway,
     /// A move's copy has caught up, and the tenant's clients are not paused yet.
     BeforeHold,

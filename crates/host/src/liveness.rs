@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_tolerated_for_a_while_and_a_refusal_is_not() {
+    fn an_instance_is_down_after_three_timeouts_or_one_refusal() {
         assert_eq!(felt(&[Answered, Silent, Silent, Answered]), [true; 4]);
         assert_eq!(felt(&[Answered, Silent, Silent, Silent]), [true, true, true, false]);
         assert_eq!(felt(&[Answered, Refused, Answered]), [true, false, true]);

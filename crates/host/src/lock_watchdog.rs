@@ -1,9 +1,10 @@
 //! Terminates tenant sessions that lock a system catalog.
 //!
 //! Some statements, such as `CREATE RULE … ON pg_authid`, lock their table before they check privileges. Such a
-//! statement may have to wait for a reader of the table, or for a client that does not read the error message.
-//! Meanwhile, every other session that needs the table has to wait too. Every login reads `pg_authid`, so any tenant
-//! can block all logins to the instance, including the agent's.
+//! statement fails in the end, but can stall first. It may wait in the lock queue behind a reader of the table, or
+//! keep the lock because its client does not read the error message. Meanwhile, every other session that needs the
+//! table has to wait. Every login reads `pg_authid`, so any tenant can block all logins to the instance, including the
+//! agent's.
 //!
 //! ```text
 //! a process title shows a lock wait ─┬► a reserved session finds who holds catalog locks ────┬─► terminate
@@ -28,8 +29,9 @@ use crate::tasks::Tasks;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The poll interval after an offender was seen. It is short, because the offender can reconnect at once.
 const OFFENDER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The `LOCKERS` query runs at this interval even while no session waits for a lock. This keeps the catalog entries
-/// that the query needs in the reserved session's cache, so the query still works when a tenant locks those catalogs.
+/// The watchdog keeps one session open for the `LOCKERS` query, and runs the query at this interval even if no session
+/// waits for a lock. That keeps the session's catalog cache filled, so the query still works when a tenant locks the
+/// catalogs.
 const QUERY_EVERY: Duration = Duration::from_secs(5);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
@@ -165,9 +167,9 @@ async fn watch(watchdog: Weak<LockWatchdog>) {
 
 /// Guesses which sessions to terminate when logins are blocked and PostgreSQL cannot report why.
 ///
-/// Sessions with an unusual command rank highest. In a tie, sessions that wait for a lock rank higher. The result
-/// holds the top-ranked sessions whose title has not changed since the last poll. If logins are still blocked after
-/// those sessions are terminated, a later poll picks the sessions of the next rank.
+/// Sessions are ranked first by whether they run an unusual command, and then by whether they wait for a lock. The
+/// result holds the top-ranked sessions whose process title has not changed since the last poll. If logins are still
+/// blocked after those sessions are terminated, a later poll picks the sessions of the next rank.
 fn likeliest(before: &ProcessTitles, now: &ProcessTitles, is_full: bool) -> Vec<i32> {
     let is_by_hand =
         |title: &ProcessTitle| title.is_superusers() && OPERATOR_COMMANDS.contains(&title.command.as_str());

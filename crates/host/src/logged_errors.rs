@@ -1,5 +1,5 @@
-//! Searches PostgreSQL's log for errors from Reeve's own work on a tenant. An operation's error message has its data
-//! values redacted, but the errors that this search returns still include them.
+//! Searches PostgreSQL's log for errors from Reeve's own work on a tenant. The search returns the errors unredacted,
+//! including the data values that are removed from an operation's error message.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};

@@ -7,7 +7,8 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 
-/// Name prefixes of the PostgreSQL source files that relay errors from a user's function or from another server.
+/// Prefixes of the names of some PostgreSQL source files. These files only relay errors that come from a user's
+/// function or from another server.
 const RELAYS: [&str; 9] =
     ["pl_", "plperl", "plpy_", "pltcl", "plv8", "SPI.", "Util.", "dblink.", "connection."];
 /// Keywords that begin a statement whose command tag is another word: `TABLE t` has the tag `SELECT`.
@@ -25,7 +26,7 @@ pub(crate) struct Line {
     pub remote_host: String,
     pub remote_port: u16,
     pub session_id: String,
-    /// Counts the lines of its session, from 1.
+    /// The number of this line within its session, starting at 1.
     pub line_num: u64,
     /// The tag of the running command, or the phase of the login.
     pub ps: String,
@@ -103,7 +104,8 @@ impl Line {
         matches!(self.error_severity.as_str(), "ERROR" | "FATAL")
     }
 
-    /// The user that an application has put into `application_name`, as `user:` and the percent-encoded id.
+    /// The id of the application's end user. An application passes this id in `application_name`, percent-encoded and
+    /// prefixed with `user:`.
     pub(super) fn application_user(&self) -> String {
         let encoded = self.application_name.strip_prefix("user:").unwrap_or_default();
         percent_encoding::percent_decode_str(encoded).decode_utf8_lossy().into_owned()
@@ -184,8 +186,8 @@ impl Line {
     }
 
     /// Extracts the statement from "NAME: STATEMENT". The client chooses the name, and the name may contain ": " too.
-    /// So this looks for a ": " that is followed by text matching the server's command tag. If there is not exactly
-    /// one such place, the result is `Event::Ambiguous`.
+    /// The split is therefore made at the ": " that is followed by text that fits the logged command tag. If no
+    /// separator fits, or several do, the result is `Event::Ambiguous`.
     fn executed<'a>(&self, text: &'a str) -> Event<'a> {
         let tag = self.ps.split(' ').next().unwrap_or_default();
         let fits = |rest: &&str| {

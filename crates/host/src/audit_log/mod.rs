@@ -101,7 +101,7 @@ pub type Owners = BTreeMap<String, (String, Stamp)>;
 pub struct Auditing {
     /// Whether postgresql.conf loads pgaudit.
     pub(crate) wants_pgaudit: AtomicBool,
-    /// Whether the running server has loaded it.
+    /// Whether the running server has loaded pgaudit.
     pub(crate) has_pgaudit: AtomicBool,
     pub(crate) names: Names,
     pub(crate) shared: Mutex<Shared>,
@@ -132,8 +132,8 @@ impl Auditing {
         self.shared.lock().owners.is_some()
     }
 
-    /// Adds to the unsaved owners instead of replacing them. A login may be created and expire between two rounds of
-    /// the collector, and its owner must still be saved.
+    /// Adds owners of personal logins for the collector to save. Earlier entries are kept, because the owner must be
+    /// saved even if a login is created and expires between two rounds of the collector.
     pub fn add_owners(&self, owners: Owners) {
         self.shared.lock().owners.get_or_insert_default().extend(owners);
     }

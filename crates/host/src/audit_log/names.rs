@@ -1,5 +1,5 @@
-//! Collects the names that a record may show unredacted. These are the names that are or were in this server's
-//! catalogs.
+//! Collects the identifiers that an audit record may show unredacted: the names of objects that exist, or once
+//! existed, in this server's catalogs.
 //!
 //! The agent reads the log after the statements have run. By then an object may have been dropped, so the agent
 //! remembers the names that it saw earlier.
@@ -16,15 +16,16 @@ use tracing::debug;
 use super::line::{Event, Line};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the agent waits before it reads a catalog again for an application's statement. The agent reads the
-/// catalog when a statement has an unknown name, and a query's aliases are never in the catalog. Without this limit,
-/// every statement would cause a read.
+/// The minimum interval between catalog reads that an application's statements trigger. The agent rereads the catalog
+/// when a statement contains an unknown name. Aliases are always unknown, so without this limit every query with an
+/// alias would trigger a read.
 const READ_EVERY: Duration = Duration::from_secs(60);
 /// If a DDL statement succeeds, the names in it belong to real objects. That is not true of names after one of these
 /// keywords. For example, `DROP TABLE IF EXISTS x` succeeds even if there is no `x`.
 const ENDS_PROOF: [&str; 6] = ["exists", "select", "with", "values", "options", "do"];
 
-/// Learns the names from DDL that succeeded, because the catalog may not have those names when the agent reads it.
+/// Learns the names in successful DDL statements. The objects may be missing from the catalog by the time the agent
+/// reads it.
 ///
 /// DDL has succeeded if its session continued without an error. It has also succeeded if pgaudit logged it, because
 /// pgaudit logs only after execution.
@@ -99,7 +100,7 @@ pub(super) fn read_catalog(server: &Server, database: &str) -> Vec<String> {
     }
 }
 
-/// Redacts the texts of one round of reading the log.
+/// Redacts SQL texts and error messages. Each round of reading the log uses a new `Redactor`.
 pub(super) struct Redactor<'a> {
     names: &'a Names,
     read_catalog: &'a dyn Fn(&str) -> Vec<String>,

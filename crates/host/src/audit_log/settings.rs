@@ -23,7 +23,7 @@ pub(crate) const WANTED: [(&str, &str); 18] = [
     ("log_file_mode", "0600"),
     ("log_timezone", "UTC"),
     ("lc_messages", "C"),
-    // With this value, each line names the C function that wrote it. No client can forge that name.
+    // With this value, each log line names the C function that wrote it. No client can forge that name.
     ("log_error_verbosity", "verbose"),
     // PostgreSQL uses a notice to list the objects that CASCADE drops.
     ("log_min_messages", "notice"),
@@ -31,7 +31,7 @@ pub(crate) const WANTED: [(&str, &str); 18] = [
     ("log_disconnections", "on"),
     ("log_statement", "ddl"),
     ("log_min_error_statement", "panic"),
-    // With this value, each line has the tag of the running command.
+    // With this value, each log line has the command tag of the running statement.
     ("update_process_title", "on"),
     ("pgaudit.log", "ddl,role"),
     ("pgaudit.role", AUDIT_ROLE),

@@ -1,4 +1,4 @@
-//! Keeps finished segments on the agent's disk until they are in the audit store.
+//! Keeps segments, which are batches of audit records, on the agent's disk until they are in the audit store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,8 +23,8 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Opens the spool, and ignores segments after the sequence number `committed`. A crash left those segments
-    /// behind. They were never sent, and the collector will write them again.
+    /// Opens the spool, and ignores segments whose sequence number is above `committed`. Such segments were written
+    /// just before a crash. They were never sent, and the collector will write them again.
     pub fn open(folder: &Path, committed: u64) -> Spool {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let sizes = entries.filter_map(|entry| {

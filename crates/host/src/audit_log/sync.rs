@@ -85,8 +85,9 @@ pub(super) fn request(
     (request, sent)
 }
 
-/// Returns the newest segments, in ascending order. While the registry cannot store the backlog of older segments, the
-/// agent also sends these newest segments, so that searches still show recent records.
+/// Returns the newest segments after sequence number `sent`, in ascending order. When the registry fails to store the
+/// oldest segments, the agent adds the newest ones to its requests. Searches of the audit log then still show recent
+/// records.
 pub(super) fn newest_after(sent: u64, spool: &Spool, agent: &Credentials) -> Vec<AuditSegment> {
     let signed = |sequence: u64| {
         let mut segment = spool.read(sequence).ok()??;

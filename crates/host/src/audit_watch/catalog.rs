@@ -37,13 +37,14 @@ const CHANGES_MAX: usize = 100;
 const SILENCE: Duration = Duration::from_secs(10);
 const NAMES_KEPT_MS: i64 = 86_400_000;
 
-/// An object's description, the names that a statement could use to change it, and a hash of its state.
+/// An object's description, the names by which a statement could refer to the object, and a hash of its state.
 type Entry = (String, Vec<String>, i64);
 
 struct Snapshot<T> {
     state: T,
     taken: Instant,
-    /// If a change is not in `state` yet, the log line of its statement has this time or a later time.
+    /// The start of the oldest transaction that was open when the snapshot was taken. Any statement whose change is
+    /// not in `state` yet was logged at this time or later.
     since_ms: i64,
 }
 
@@ -93,8 +94,8 @@ impl Comparison {
         if !self.differences.is_empty() {
             let now_ms: i64 = sqlx::query_scalar(NOW).fetch_one(&mut session).await?;
             self.until = Some((now_ms, Instant::now()));
-            // Log in, so that PostgreSQL writes a log line with a time after `now_ms`. When the collector reads that
-            // line, the log counts as read up to `now_ms`.
+            // Open a connection only to make PostgreSQL log a line with a time after `now_ms`. Once the collector has
+            // read that line, `report` knows that all earlier statements have been read.
             host.server().control("postgres").await?;
         }
         host.server().release("postgres", session).await;

@@ -24,7 +24,7 @@ use crate::mode::Mode;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of findings that one record lists.
+/// The maximum number of wrong settings that one audit record lists.
 const NAMED_MAX: usize = 5;
 
 /// Reads the last line for each setting from postgresql.conf and from the file that `ALTER SYSTEM` writes.
@@ -194,7 +194,7 @@ async fn reopen_removed_log(host: &Host) -> Result<(), Error> {
     Ok(())
 }
 
-/// Logs only at debug level, because the health check already reports an unresponsive server.
+/// Logs a failed check. The debug level is enough, because the health check already reports an unresponsive server.
 fn log_failure<E: std::fmt::Debug>(result: Result<Result<(), Error>, E>) {
     if !matches!(result, Ok(Ok(()))) {
         debug!(error = ?result.map(Result::err), "a check of PostgreSQL's auditing failed");

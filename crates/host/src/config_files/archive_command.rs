@@ -14,9 +14,9 @@ pub(crate) const SWITCHES: [&str; 2] = ["archiving", "archiving.copy"];
 pub(crate) const HOLD_FILE: &str = "held";
 /// The file that holds the repository's path, on one line. It is empty if the repository is a bucket.
 pub(crate) const REPOSITORY_FILE: &str = "repository";
-/// The path that pgBackRest is given if the repository is a folder. The archive command first runs `cd` into the real
-/// folder, and `cd` fails if the folder's disk is not mounted. Given the real path, pgBackRest would not fail in that
-/// case. It would create a new repository in the empty mount point, and report success.
+/// The repository path that pgBackRest gets if the repository is a folder. The archive command first runs `cd` into
+/// the real folder, so it fails if that folder's disk is not mounted. If pgBackRest got the real path instead, it
+/// would create a new repository in the empty mount point and report success.
 pub(crate) const WORKING_FOLDER: &str = "/proc/self/cwd";
 
 /// The folder that holds this server's pgBackRest configuration for archiving.

@@ -83,7 +83,7 @@ impl ConfigFiles {
         self.hba.write_file()
     }
 
-    /// Writes postgresql.conf. The caller holds [`ConfigFiles::lock`], so that the isolation check does not see the
+    /// Writes postgresql.conf. The caller must hold [`ConfigFiles::lock`], so that the isolation check does not see the
     /// file halfway through a change.
     pub(crate) fn write_conf(&self) -> Result<(), Error> {
         let path = self.installation.settings.data_dir.join("postgresql.conf");
@@ -204,7 +204,7 @@ impl ConfigFiles {
         foreign.map(|(name, _)| name).collect()
     }
 
-    /// Puts all generated files back as they should be, and has PostgreSQL read them.
+    /// Generates all the files again, and makes PostgreSQL reload them.
     pub async fn rewrite(&self) -> Result<(), Error> {
         let _guard = self.hba.update_lock.lock().await;
         self.configure()?;
@@ -267,7 +267,7 @@ impl ConfigFiles {
 
     /// Installs new certificate files, and has PostgreSQL reload them.
     pub async fn reload_tls(&self) -> Result<(), Error> {
-        // Keep other tasks from restoring the previous files meanwhile.
+        // Hold the lock, so that no other task overwrites the new certificate files with the previous ones.
         let _guard = self.hba.update_lock.lock().await;
         if !self.installation.has_data() {
             return Ok(());

@@ -107,8 +107,8 @@ pub fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Returns the free bytes of a folder's disk if space is low. Space is low if less than 1 GiB is free and less than 5%
-/// of the disk is free.
+/// Returns the number of free bytes on a folder's disk, but only if that number is below both 1 GiB and 5% of the
+/// disk's size.
 pub fn low_space(folder: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let free = disk.f_bavail * disk.f_frsize;

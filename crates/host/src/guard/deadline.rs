@@ -1,4 +1,4 @@
-//! The file through which the agent gives the guard its deadline.
+//! The file in which the agent passes a deadline to the guard process. The guard must stop PostgreSQL by that time.
 //!
 //! The file has one line of fixed length, which is overwritten in place: `1 BOOT_ID MILLISECONDS CRC`. The file needs
 //! no fsync, because both processes share the page cache. After a reboot the boot id no longer matches, so the line is
@@ -46,7 +46,8 @@ impl DeadlineFile {
         self.file.write_all_at(self.line(millis).as_bytes(), 0)
     }
 
-    /// Reads the deadline. Fails if a line written since the last reboot is damaged, for example by a concurrent write.
+    /// Reads the deadline. Fails if the line is damaged, for example by a concurrent write. A line from before the
+    /// last reboot counts as no deadline.
     pub(super) fn read(&self) -> io::Result<Option<Duration>> {
         let mut bytes = [0; BYTES_MAX];
         let length = self.file.read_at(&mut bytes, 0)?;

@@ -4,8 +4,8 @@
 //! ```text
 //! agent ── arm, disarm ─► guard.deadline ◄── reads every 25 ms ── guard ── SIGQUIT, SIGKILL ─► PostgreSQL
 //! ```
-//! The agent holds a shared lock on `guard.deadline`, and the guard holds an exclusive lock on `guard.lock`. To find
-//! out whether the other process is alive, each process tests that process's lock. Neither needs a process id.
+//! The agent holds a shared lock on `guard.deadline`, and the guard holds an exclusive lock on `guard.lock`. Each of
+//! the two processes checks whether the other is alive by testing the other's lock, so no process ids are needed.
 
 mod deadline;
 mod processes;
@@ -80,7 +80,8 @@ impl Guard {
             lock: open(&agent_dir.join(LOCK_FILE))?,
         };
         let file = DeadlineFile::open(agent_dir)?;
-        // A guard that has decided to exit holds this lock exclusively, so this call waits until that guard is gone.
+        // A guard locks the deadline file exclusively when it decides to exit. If a guard is exiting right now, this
+        // call waits until it is gone.
         lock(file.as_file(), FlockOperation::LockShared)?;
         let child = launcher.spawn_unless_running()?;
         let shared =
@@ -157,7 +158,7 @@ impl Launcher {
         Err(io::Error::other(format!("the guard did not start: {status}")))
     }
 
-    /// Replaces the guard whenever it exits, for as long as a handle exists.
+    /// Restarts the guard process whenever it exits, as long as any `Guard` handle still exists.
     fn supervise(&self, mut child: Option<Child>, shared: &Weak<Shared>) {
         let mut pause = RESPAWN_PAUSE;
         loop {

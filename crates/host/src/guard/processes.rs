@@ -68,7 +68,8 @@ pub(super) fn signal_all(data_dir: &Path, signal: Option<Signal>) -> io::Result<
     failure.map_or(Ok(count), |error| Err(error.into()))
 }
 
-/// Opens a pidfd and only then checks the process, so that the signal cannot reach another process that reused the pid.
+/// Sends the signal through a pidfd. The process is checked again after the pidfd has been opened, so that the signal
+/// cannot reach an unrelated process that has reused the pid.
 fn send(pid: Pid, data_dir: &DataDir, signal: Signal) -> Result<(), Errno> {
     let process = pidfd_open(pid, PidfdFlags::empty())?;
     match belongs(pid, data_dir) {
@@ -118,8 +119,8 @@ fn working_directory(process: &Path) -> io::Result<Metadata> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && geteuid().is_root() => {}
         found => return found,
     }
-    // In most containers, root lacks CAP_SYS_PTRACE. Root can then follow the link only by switching to the process's
-    // user.
+    // In most containers, root lacks CAP_SYS_PTRACE and may not follow another user's `cwd` link. Follow the link
+    // from a thread that has switched to that user.
     let owner = fs::metadata(process)?;
     let as_owner = || {
         let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));

@@ -48,8 +48,8 @@ fn run(agent_dir: &Path, postgres_dir: &Path) -> io::Result<()> {
 
     let (mut deadline, mut next_search) = (None, now());
     loop {
-        // Read the clock first, and then the deadline. In the other order, a pause between the two reads could make a
-        // renewed lease look expired.
+        // Read the clock first, and then the deadline. In the opposite order, the guard could be paused between the
+        // two reads while the agent renews the lease. It would then compare the old deadline with the new time.
         let time = now();
         deadline = file.read().unwrap_or(deadline);
         if deadline.is_some_and(|deadline| time + QUIT_BEFORE >= deadline) {
@@ -95,8 +95,9 @@ fn fence(file: &DeadlineFile, postgres_dir: &Path) {
     }
 }
 
-/// Whether the agent has exited and there is nothing to guard. If this returns true, it leaves the deadline file
-/// locked, so that a new agent waits until the guard has exited.
+/// Whether the guard can exit: the agent has exited, and either no deadline is set or PostgreSQL is not running. When
+/// this function returns true, it leaves the deadline file locked, so that a new agent waits until the guard has
+/// exited.
 fn is_finished(file: &DeadlineFile, postgres_dir: &Path) -> bool {
     if !try_lock(file.as_file()).unwrap_or(false) {
         return false;

@@ -1,4 +1,4 @@
-//! Checks the health of PostgreSQL. Heartbeats and probes report the result.
+//! Checks the health of PostgreSQL, for the agent's heartbeats and health probes.
 
 use reeve_database::Error;
 use sqlx::Row;
@@ -67,7 +67,8 @@ impl Host {
 
     async fn query_health(&self) -> Result<ServerHealth, Error> {
         self.server.close_old_sessions();
-        // PostgreSQL logs every connection, so open a new one only if the postmaster does not appear ready.
+        // Prefer a pooled connection, because PostgreSQL logs every new connection. If the postmaster does not appear
+        // ready, test it with a new connection.
         let mut session = match self.postmaster.is_ready() {
             true => self.server.acquire("postgres").await?,
             false => self.server.control("postgres").await?,

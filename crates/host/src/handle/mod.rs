@@ -66,15 +66,15 @@ impl Host {
         Ok(host)
     }
 
-    /// The part of [`Host::start`] that follows [`Host::open_dir`].
+    /// Does the work of [`Host::start`] for a `Host` that [`Host::open_dir`] has already created.
     pub(crate) async fn start_alone(&self) -> Result<(), Error> {
         if !self.installation.has_data() {
             self.installation.check_nothing_is_missing(self.hba.file_with_tenants())?;
             self.supervisor.initdb().await?;
         }
         self.config_files.configure()?;
-        // A running server may have loaded HBA rules that refuse the agent, so reload. The signal fails if the server
-        // is down, but the server then reads the files when it starts.
+        // Make a running server reload the files, because its current HBA rules may refuse the agent. The signal
+        // fails if the server is down, but the server then reads the files when it starts.
         let _ = self.postmaster.signal_reload();
         self.supervisor.ensure_running().await?;
         self.server.end_former_sessions().await?;

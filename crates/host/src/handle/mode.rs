@@ -21,9 +21,9 @@ impl Host {
     /// Changes the mode and rewrites `pg_hba.conf`. If PostgreSQL is running, it reloads the file. The call is safe to
     /// repeat, and must be repeated after an error.
     ///
-    /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Before that change, await `Admission::wait_for`
-    /// to get the current allowlists. This is the last chance to get them: once the instance is the primary, the agent
-    /// stops copying allowlists from the registry, and only steps change the allowlists.
+    /// PostgreSQL needs to be up only for a change to `Mode::Primary`. Before that change, the caller must await
+    /// `Admission::wait_for` to get the current allowlists from the registry. Once the instance is the primary, the
+    /// agent no longer copies allowlists from the registry, and only operations' steps change them.
     pub async fn set_mode(&self, mode: Mode) -> Result<(), Error> {
         if mode == Mode::Primary && (self.mode() != mode || self.hba.follows_registry()) {
             self.desired_logins.take_from_catalog(&self.server).await?;
@@ -55,7 +55,7 @@ impl Host {
 
     /// Returns once the instance is the primary.
     pub async fn wait_until_primary(&self) {
-        // The sender lives as long as `self`.
+        // `wait_for` cannot fail, because the channel's sender lives as long as `self`.
         let _ = self.watch_mode().wait_for(|mode| *mode == Mode::Primary).await;
     }
 

@@ -38,8 +38,8 @@ pub(super) struct SavedAccess {
     /// True if the agent copies the allowlists from the registry. The agent copies them on a standby, and on a former
     /// standby that is in `Mode::Closed`.
     ///
-    /// False if steps write the allowlists. In that case the registry learns of a change only after the step has made
-    /// the change.
+    /// False if the allowlists are changed by operations' steps, as on a primary. The local allowlists may then be
+    /// newer than the registry's, because the registry learns of a change only after the step has made it.
     pub follows_registry: bool,
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use crate::{hba, release_data};
 
     #[test]
-    fn files_written_by_earlier_releases_open() {
+    fn files_written_by_earlier_releases_can_be_read() {
         for release in release_data::RELEASES {
             let folder = release_data::agent_folder(release, "vn-1");
             let saved =

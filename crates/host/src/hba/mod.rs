@@ -20,8 +20,8 @@ use crate::members::standbys::STANDBY;
 /// but need a password and TLS like any client. A replication connection is allowed only if it comes from an address
 /// in `standbys` or matches a rule in `member_lines`.
 ///
-/// A blocked tenant's logins may connect only from `own`, and must also present a client certificate. The agent has a
-/// certificate, so its steps and checks still work, but an application on the same host is refused.
+/// A blocked tenant's logins may connect only from the address `own`, and must also present a client certificate. The
+/// agent has such a certificate, so it can still log in as the tenant. An application on the same host is refused.
 pub fn render(
     allowlists: &Allowlists,
     blocked: &Blocked,

@@ -45,7 +45,7 @@ pub struct HbaRules {
 pub(crate) struct Writer {
     /// The allowlists in the registry's latest answer.
     listed: Option<Allowlists>,
-    /// The allowlists file is missing, though the instance may have tenants. The agent rebuilds the file from the
+    /// True if the allowlists file is missing although the instance may have tenants. The agent rebuilds it from the
     /// registry's next answer.
     are_allowlists_lost: bool,
     is_save_due: bool,
@@ -143,10 +143,10 @@ impl HbaRules {
 
     /// Applies the registry's admission list.
     ///
-    /// The registry's allowlists replace the local allowlists only if the instance's latest role was standby. A
-    /// primary keeps its own allowlists, for two reasons. First, a step may have changed an allowlist since the
-    /// registry sent its list. Second, the registry's list may lack tenants if the registry was restored from a
-    /// backup.
+    /// The registry's allowlists replace the local allowlists only if the instance is a standby, or was a standby
+    /// before it entered `Mode::Closed`. A primary keeps its own allowlists, for two reasons. First, a step may have
+    /// changed an allowlist since the registry sent its list. Second, the registry's list may lack tenants if the
+    /// registry was restored from a backup.
     pub fn admit(&self, allowlists: Allowlists, mut blocked: Blocked) -> Result<(), Error> {
         let mut writer = disk::lock(&self.writer);
         // A blocked tenant stays blocked if the registry's answer omits it. That happens while the tenant is being
@@ -189,8 +189,8 @@ impl HbaRules {
 
     /// Changes to `Mode::Closed` before the agent writes the instance's files for the first time.
     pub(crate) fn close_before_start(&self) {
-        // Save the list of blocked tenants. Without the saved list, the next agent would derive the list from
-        // pg_hba.conf, and in `Mode::Closed` that file admits no tenant.
+        // Save the list of blocked tenants. Without the saved list, a restarted agent would derive the list from
+        // pg_hba.conf. In `Mode::Closed` that file admits no tenant, so every tenant would count as blocked.
         let access = self.access.lock().clone();
         if let Err(error) = access.write(&self.folder) {
             warn!(%error, "the HBA rules could not be saved");

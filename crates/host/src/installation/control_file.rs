@@ -29,7 +29,7 @@ pub(crate) struct RaisedLimit {
 }
 
 impl ControlFile {
-    /// The settings in `values` that are too small for a standby.
+    /// Returns the settings in `values` that are below the primary's values, which `pg_control` records.
     pub(crate) fn limits_above(&self, values: &BTreeMap<String, String>) -> Vec<RaisedLimit> {
         let limits = SHARED_LIMITS.into_iter().filter_map(|(name, label, default)| {
             Some(RaisedLimit {

@@ -84,9 +84,9 @@ fn is_ours(data_dir: &Path) -> io::Result<bool> {
     if read("postgresql.conf")?.starts_with(HEADER) || read("pg_hba.conf")?.starts_with(HEADER) {
         return Ok(true);
     }
-    // The instance may still be ours: the agent's first start may have ended before it wrote these two files, or both
-    // files may have been replaced by hand. So look for the agent's superuser in global/1260. That file is pg_authid,
-    // which initdb writes early.
+    // Neither file has the header, but the agent may still have created the instance. Its first start may have been
+    // interrupted before it wrote the two files, or they may have been replaced by hand. Look for the agent's
+    // superuser in global/1260, which is the file of pg_authid. initdb writes that file early.
     let role = b"ctl_agent\0";
     let may_be_ours = was_never_started(data_dir) || data_dir.join("reeve_server.crt").exists();
     Ok(may_be_ours && read("global/1260")?.windows(role.len()).any(|name| name == role))

@@ -43,7 +43,8 @@ pub fn parse_reason(text: &str) -> Result<String, String> {
     }
 }
 
-/// The person who runs this process: the user who called sudo, or who logged in to the machine.
+/// Returns the name of the person who runs this process. That is the user who called sudo, or else the user who logged
+/// in to the machine.
 pub fn person() -> String {
     let by_sudo = env::var("SUDO_USER").ok();
     let by_sudo = by_sudo.filter(|user| !["", "root"].contains(&user.as_str()));
@@ -59,8 +60,9 @@ pub fn person() -> String {
 
 /// Writes the reason to PostgreSQL's log, and prepares the person's session.
 ///
-/// Refuses a database that a move has closed or frozen, because the move would lose the session's writes. Even a
-/// read-only session is unsafe there, because PostgreSQL 15 lets a read-only session change large objects.
+/// Fails if the database is closed or frozen because its tenant is moving to another server. The session's writes
+/// would not reach that server. A read-only session is no safe alternative, because PostgreSQL 15 lets such a session
+/// change large objects.
 pub async fn prepare(
     instance: &Instance<'_>,
     database: &str,

@@ -23,8 +23,8 @@ pub fn probe_host(listen: &str) -> &str {
 
 /// The value of `listen_addresses`.
 ///
-/// With `::`, PostgreSQL listens only on IPv6. But the probes, the server certificate and the default `advertise_host`
-/// use 127.0.0.1, so this function adds that address.
+/// The wildcard `::` makes PostgreSQL listen only on IPv6. In that case this function adds 127.0.0.1, because the
+/// agent's probes, the server certificate and the default `advertise_host` all use that address.
 pub fn addresses(listen: &str) -> String {
     let mut all: Vec<&str> = entries(listen).collect();
     let has_loopback = all.iter().any(|entry| ["*", "0.0.0.0", LOOPBACK].contains(entry));

@@ -77,8 +77,8 @@ impl Installation {
         Ok(files)
     }
 
-    /// The folder that holds this member's log files during a rebuild. They are moved there because the rebuild would
-    /// overwrite them with the primary's log folder.
+    /// The folder that holds this member's log files while its data directory is rebuilt from the primary. If the
+    /// files stayed in the data directory, the rebuild would replace them with the primary's log files.
     pub(crate) fn logs_aside(&self) -> PathBuf {
         self.work_folder().join("log")
     }

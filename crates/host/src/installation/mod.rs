@@ -103,7 +103,8 @@ impl Installation {
         if !folder.exists() {
             owner.folder(folder, 0o755).map_err(|error| refused(error.to_string()))?;
         }
-        // Run the test as PostgreSQL's user, so that it also covers ACLs and the parent directories' permissions.
+        // Check for write access by running `test -w` as PostgreSQL's user. This also takes ACLs and the parent
+        // directories' permissions into account.
         let mut writable = self.command("/bin/sh");
         writable.args(["-c", r#"test -d "$0" && test -w "$0""#]).arg(folder);
         match writable.status().await {

@@ -20,8 +20,8 @@ pub(crate) struct OsUser {
 const USER_DEFAULT: &str = "postgres";
 
 impl OsUser {
-    /// Finds the user, which is normally the user of this process. PostgreSQL refuses to run as root, so if this
-    /// process is root, the user is `run_as` ("postgres" by default).
+    /// Returns the user of this process, unless that user is root. PostgreSQL refuses to run as root, so in that case
+    /// this returns the user `run_as` ("postgres" by default).
     pub(crate) fn find(run_as: Option<&str>) -> Result<OsUser, Error> {
         let me = rustix::process::geteuid();
         if !me.is_root() {

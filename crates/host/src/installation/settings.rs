@@ -1,4 +1,4 @@
-//! Where an instance is, and how it runs.
+//! The agent's settings for its PostgreSQL instance.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listen;
 
-/// Where the instance is, and how it runs.
+/// The paths, addresses and limits of one PostgreSQL instance.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
     /// The directory of initdb and postgres. If unset, the agent searches the usual installation directories.
@@ -53,9 +53,9 @@ impl HostSettings {
 
     /// The address ranges that a local probe connects from.
     ///
-    /// If `listen` has a host name, the agent resolves the name only once, as PostgreSQL does. The result then also
-    /// includes the loopback ranges, because a connection to the machine's own address may come from a loopback
-    /// address.
+    /// If `listen` has a host name, the result has that name's addresses and the loopback ranges, because a connection
+    /// to the machine's own address may come from a loopback address. Like PostgreSQL, the agent resolves the name
+    /// only once, at startup.
     pub(crate) async fn own_ranges(&self) -> Result<Vec<Cidr>, Error> {
         let name = self.own_host();
         let found = tokio::net::lookup_host((name, self.port)).await;

@@ -119,9 +119,9 @@ async fn without_file(host: &Host, database: &str, relations: &[Relation]) -> Re
 }
 
 impl Outcome {
-    /// Whether a text from [`Outcome::damage`] reports only damaged pages or missing files. A standby can detect these
-    /// two kinds of damage, although it cannot run `amcheck`. Returns false if the text does not name all damaged
-    /// objects.
+    /// Whether a text from [`Outcome::damage`] reports only damaged pages or missing files. These are the kinds of
+    /// damage that a standby can detect, because a standby does not run `amcheck`. Returns false if the text's list of
+    /// objects was truncated.
     pub fn is_only_on_disk(damage: &str) -> bool {
         damage.split("; ").all(|part| part.ends_with(DAMAGED_PAGES))
     }

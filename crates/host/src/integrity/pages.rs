@@ -31,7 +31,8 @@ const REPLAYED: &str = "SELECT (redo_lsn - '0/0')::bigint, \
     (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END - '0/0')::bigint \
     FROM pg_control_checkpoint()";
 
-/// One file of a relation's main fork. PostgreSQL rebuilds the other forks if they are damaged.
+/// One file of a relation's main fork. The other forks are not checked, because PostgreSQL rebuilds them if they are
+/// damaged.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     /// The path of the relation's first file in the data directory, as `pg_relation_filepath` returns it.

@@ -1,6 +1,7 @@
 //! Isolation rule F5: finds entries for unknown tenants in the agent's own state files.
 //!
-//! Restoring an old disk can bring such entries back. The agent then writes them into `pg_hba.conf` at every start.
+//! If the agent's disk is restored from an old copy, the entries of deleted tenants can come back. The agent would
+//! then write their rules into `pg_hba.conf` at every start.
 
 use std::collections::BTreeSet;
 

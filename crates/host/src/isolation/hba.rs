@@ -10,8 +10,9 @@ use crate::handle::Host;
 /// Finds lines that cannot be parsed, and rules that allow too much. Examples are rules that allow connections without
 /// TLS, with an insecure method, from any address, or for replication.
 ///
-/// Two rules are exempt and may allow any address. The first lets members log in to each other with a certificate. The
-/// second lets the source of a move log in to the tenant's new database with a certificate and a password.
+/// Two rules are exempt and may allow any address. The first lets a group's members connect to each other with a
+/// certificate. The second is for moving a tenant: it lets the old server connect to the tenant's new database with a
+/// certificate and a password.
 const OPEN: &str = "WITH rules AS MATERIALIZED (SELECT * FROM pg_hba_file_rules) \
     SELECT NULL, 'pg_hba.conf has lines that cannot be read', NULL, format('%s lines', count(*)) \
     FROM rules WHERE error IS NOT NULL HAVING count(*) > 0 \

@@ -18,8 +18,8 @@ const OVERRIDES: &str = "SELECT DISTINCT ON (name) name, setting FROM pg_file_se
     WHERE name IS NOT NULL AND sourcefile <> current_setting('config_file') ORDER BY name, seqno DESC";
 /// A group's configuration may change this setting, but the value may list only allowed libraries.
 const PRELOADED: &str = "shared_preload_libraries";
-/// The subjects of the findings for two settings. Both settings change when the group gets its first standby or loses
-/// its last standby.
+/// The agent changes these two settings when the group gets its first standby or loses its last standby. A finding
+/// with one of these subjects is checked a second time, because PostgreSQL may not have reloaded the setting yet.
 const OF_MEMBERS: [&str; 2] = ["setting ssl_key_file", "setting restart_after_crash"];
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 

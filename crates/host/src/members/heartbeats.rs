@@ -27,9 +27,9 @@ impl Heartbeats {
         Running(self.clone())
     }
 
-    /// Whether a transaction other than a heartbeat ended between two values of `pg_current_snapshot()`. The id of a
-    /// running heartbeat is not known yet, so another transaction may be mistaken for that heartbeat. The next call
-    /// then detects the other transaction.
+    /// Whether a transaction other than a heartbeat ended between the snapshots `earlier` and `later`, which come from
+    /// `pg_current_snapshot()`. While a heartbeat is running, its transaction id is unknown, so one unknown
+    /// transaction is assumed to be that heartbeat. If the assumption was wrong, a later call detects the transaction.
     pub(crate) fn have_others_ended(&self, earlier: &str, later: &str) -> bool {
         let (Some((from, were_open)), Some((to, are_open))) = (parse(earlier), parse(later)) else {
             return true;

@@ -37,7 +37,8 @@ const SHARED_SETTINGS: &str = "restart_after_crash = off\n\
 /// `SHARED_SETTINGS` in the file, and so overrides the value there.
 const KEPT_WAL: &str = "# For WAL that the archive lacks.\nwal_keep_size = ";
 /// Settings for slot sync. `hot_standby_feedback` keeps the primary from removing catalog rows that a copied slot
-/// needs. If the group sets its own value, that value comes later in the file and takes precedence.
+/// needs. If the group's configuration sets `hot_standby_feedback` too, that line comes later in the file and takes
+/// precedence.
 const SLOT_SYNC: &str = "sync_replication_slots = on\nhot_standby_feedback = on\n";
 
 /// The replication role's privileges, including the functions that `pg_rewind` calls.

@@ -53,8 +53,8 @@ pub(crate) async fn lags(server: &Server, standbys: &StandbyConfig) -> Result<Ve
 /// Waits until everything committed so far would survive a failover.
 ///
 /// A successful commit does not prove that the standbys have the changes, because PostgreSQL also reports success when
-/// its wait for the standbys is cancelled. Retrying the step that committed does not prove it either. The retry finds
-/// the changes already made, so it commits nothing and does not wait for the standbys.
+/// its wait for the standbys is cancelled. A successful retry of an operation's step is no proof either. If the first
+/// attempt already made the changes, the retry commits nothing and therefore does not wait for the standbys.
 pub async fn wait_for_quorum(server: &Server) -> Result<(), Error> {
     let flushed = sqlx::query_scalar("SELECT pg_current_wal_flush_lsn()::text");
     let flushed: String = flushed.fetch_one(server).await?;

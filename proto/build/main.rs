@@ -63,8 +63,8 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Keeps only the source locations that have a comment. Locations without a comment account for most of the
-/// descriptors' decoding time, and are useless without the source files.
+/// Keeps only the source locations that have a comment. The other locations are useless at run time, and decoding them
+/// would take most of the time needed to load the descriptors.
 fn without_bare_locations(mut set: FileDescriptorSet) -> FileDescriptorSet {
     for info in set.file.iter_mut().flat_map(|file| &mut file.source_code_info) {
         info.location.retain(|location| {

@@ -1,4 +1,5 @@
-//! Builds, signs and checks segments of PostgreSQL's audit records.
+//! Builds, signs and checks audit segments. A segment is a batch of PostgreSQL's audit records from one member, with
+//! one part per tenant. The segments form a hash chain.
 //!
 //! ```text
 //! signature ─► hash of the header ─┬─► hash of the previous header
@@ -151,7 +152,7 @@ pub fn hash(bytes: &[u8]) -> Vec<u8> {
     Sha256::digest(bytes).to_vec()
 }
 
-/// Validates a header strictly, because the chain id and the tenant ids become parts of objects' names.
+/// Validates a header strictly, because the chain id and the tenant ids are used in object names in the audit store.
 fn is_well_formed(header: &AuditSegmentHeader) -> bool {
     let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_tenant = |id: &str| id.is_empty() || TenantId::parse(id).is_ok();

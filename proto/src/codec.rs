@@ -11,8 +11,8 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 /// The initial size of a buffer, enough for a typical message. The buffer grows for a larger message.
 ///
-/// Do not go below 1 KiB. `BytesMut` does not remember a smaller initial capacity, so a stream's later messages would
-/// start with an empty buffer.
+/// Do not go below 1 KiB. When `BytesMut` allocates a new buffer, it reuses its initial capacity only if that was at
+/// least 1 KiB. With a smaller value, a stream's later messages would start with an empty buffer.
 const USUAL_BYTES: usize = 1 << 10;
 /// How many bytes of a stream are buffered before they are sent. This is tonic's default.
 const GATHERED_BYTES_MAX: usize = 32 << 10;

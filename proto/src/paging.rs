@@ -14,7 +14,8 @@ where
     at_least(usize::MAX, move |page_token, _| fetch(page_token)).await
 }
 
-/// Like [`all`], but stops when it has `count` entries or more. `fetch` also receives the number of missing entries.
+/// Like [`all`], but stops when it has at least `count` entries. The second argument of `fetch` is the number of
+/// entries that are still needed.
 ///
 /// The result has a `next_page_token` if the list has more entries.
 pub async fn at_least<P: Page, F>(

@@ -53,8 +53,8 @@ impl ServerCaCache {
 
     /// Fills in the CA if the node omitted it, and otherwise caches the CA that the node sent.
     ///
-    /// `named` is the CA whose hash the request carried. An omitted CA is copied from `named` and not from the cache,
-    /// because a concurrent call may have cached another CA meanwhile.
+    /// `named` is the CA whose hash was sent in the request. An omitted CA is copied from `named` and not from the
+    /// cache, because a concurrent call may have cached another CA meanwhile.
     pub fn complete(&self, resolution: &mut v1::Resolution, named: &KnownCa) {
         match (resolution.server_ca_pem.is_empty(), &named.0) {
             (true, Some(ca)) => resolution.server_ca_pem.clone_from(&ca.pem),
@@ -73,8 +73,9 @@ impl ServerCaCache {
     }
 }
 
-/// The external providers' CAs that the client has received in one stream or batch, keyed by SHA-256. With
-/// `external_ca_once`, the node sends each CA only the first time, so the client must remember it.
+/// The CA certificates of external database providers that the client has received in one stream or batch, keyed by
+/// SHA-256. If the request sets `external_ca_once`, the node sends each certificate only once, so the client must
+/// remember it.
 #[derive(Debug, Default)]
 pub struct ExternalCas(HashMap<Vec<u8>, String>);
 

@@ -1,4 +1,5 @@
-//! Converts a tenant's claims to and from their protobuf form.
+//! Converts a tenant's claims to and from their protobuf form. A claim is a key that identifies the tenant, such as a
+//! domain or a slug.
 
 use reeve_types::values::{Claim, Domain, Slug, WordError};
 

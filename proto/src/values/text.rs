@@ -22,8 +22,9 @@ pub fn line(field: &str, text: &str, bytes_max: usize) -> Result<(), BadField> {
     }
 }
 
-/// Makes an agent's text safe to display as one line. The text may contain names that a tenant chose, and those names
-/// may have unsafe characters. Such characters are replaced, so that the text does not have to be refused.
+/// Makes text from an agent safe to display as one line. The text may contain names that a tenant chose, and those
+/// names may have unsafe characters. Unlike `line`, this function replaces such characters instead of refusing the
+/// text.
 pub fn plain(text: &str) -> String {
     let shown = |c: char| match c {
         '\n' | '\r' | '\t' => ' ',

@@ -41,8 +41,8 @@ pub fn registry() -> Builder {
         [disk]
         reserve_mb = 8
         ballast_mb = 0
-        // Keep the drain timeout short. A stopping node always waits for the full timeout, because its peers keep
-        // their streams open. The timeout is still long enough for the client calls in these tests.
+        // Keep the drain timeout short. A node that shuts down always waits for the full timeout, because its peers
+        // keep their streams open. The timeout is still long enough for the client calls in these tests.
         [runtime]
         drain_ms = 1_000
     };

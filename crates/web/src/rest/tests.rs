@@ -1,4 +1,4 @@
-//! Tests the transcoder against a gRPC router that records calls and gives prepared answers.
+//! Tests the REST-to-gRPC transcoder against a mock registry, which records each call and returns prepared responses.
 
 use std::convert::Infallible;
 

@@ -12,13 +12,14 @@ pub(super) struct Kind {
     attributes: &'static str,
 }
 
-/// Holds the session until the browser closes. The registry enforces the time limits.
+/// Holds the session's secret. The cookie lasts until the browser closes. It needs no `Max-Age`, because the registry
+/// expires the session.
 pub(super) const SESSION: Kind = Kind { name: "reeve_session", attributes: "SameSite=Strict" };
 /// Ties the identity provider's response to the browser that started the sign-in. The cookie is `Lax`, because the
-/// response arrives from another site.
+/// provider redirects the browser back from another site, and a `Strict` cookie would not be sent.
 pub(super) const SSO: Kind = Kind { name: "reeve_sso", attributes: "SameSite=Lax; Max-Age=600" };
-/// Remembers the page that the user asked for. The user is taken to that page after signing in with a link from `reeve
-/// console`.
+/// Remembers the page that the user asked for. After the user signs in with a link from `reeve console`, the browser
+/// is sent to that page.
 pub(super) const DESTINATION: Kind = Kind { name: "reeve_next", attributes: "SameSite=Lax; Max-Age=600" };
 /// Holds the reason why single sign-on failed. If the reason were in the URL, another site could make the sign-in page
 /// show any text.
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_is_read_only_if_its_exact_name_occurs_once() {
+    fn a_cookie_is_ignored_unless_its_exact_name_occurs_once() {
         for (line, expected) in [
             ("a=é; __Host-reeve_session=s; b", Some("s")),
             ("reeve_session=s", None),

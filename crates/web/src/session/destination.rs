@@ -1,4 +1,4 @@
-//! The console page that a person asked for, which they reach after signing in.
+//! A destination is the console page that a person asked for. The browser is sent there after the person signs in.
 
 use axum::response::Html;
 use http::Uri;
@@ -6,8 +6,8 @@ use url::form_urlencoded;
 
 use super::{SIGN_IN_PAGE, parameter};
 
-/// The maximum length of a destination. A destination is encoded into a redirect or a cookie, and nginx allows only 4
-/// kB for response headers.
+/// The maximum length of a destination. A destination is sent in a `Location` or `Set-Cookie` header, and nginx allows
+/// only 4 kB for all response headers.
 const BYTES_MAX: usize = 800;
 
 /// A path on this site, with its query. The default is `/`, the overview page.

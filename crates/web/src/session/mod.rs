@@ -33,8 +33,8 @@ use crate::gateway::{Credential, Gateway, GatewayChannel, WebCaller};
 
 /// The console's page for people who are not signed in. Its query may hold a [`Notice`].
 pub const SIGN_IN_PAGE: &str = "/sign-in";
-/// Starts single sign-on. Point to this path with a link, not a form. The path redirects to the identity provider, and
-/// the content security policy blocks a form submission that redirects to another site.
+/// Starts single sign-on by redirecting to the identity provider. Pages must use a link to this path, not a form,
+/// because the content security policy blocks a form submission that redirects to another site.
 pub const SSO_PATH: &str = "/session/sso";
 /// The path to which the identity provider redirects the browser after sign-in.
 pub const CALLBACK_PATH: &str = "/session/callback";

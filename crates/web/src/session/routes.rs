@@ -20,8 +20,9 @@ pub(crate) fn sign_in_page(
     draw: impl FnOnce(Option<Notice>, &str, &Destination) -> Response,
 ) -> Response {
     let (notice, destination) = (Notice::from_query(uri.query()), Destination::from_query(uri));
-    // The person may already be signed in, because the browser omits the session cookie on a cross-site request.
-    // Return a page that forwards to the destination, so that the next request carries the cookie.
+    // The browser omits the session cookie on a cross-site request, so a person who is signed in can also end up
+    // here. Return a page that forwards to the destination. That next request comes from this site, so it carries the
+    // cookie.
     if notice.is_none() && cross_site::is_from_other_site(headers) {
         return destination.page().into_response();
     }

@@ -10,7 +10,7 @@ use crate::{compatibility, fixture};
 /// Words that are banned in REST names, because Reeve's internal names give them nonstandard meanings.
 const BANNED_IN_NAMES: &str = "beside door doors ends heard hears judge keeper mend nameless nobody owed patience pilot room \
     said seal sealed silent took told tried trouble turn turned unsaid untold vitals wall walls whole wish witness word";
-/// The words that are also banned in descriptions, because they have no ordinary use there.
+/// The words of `BANNED_IN_NAMES` that are also banned in descriptions. The rest have ordinary uses in prose.
 const BANNED_IN_TEXT: &str = "door doors heard nameless nobody owed patience told unsaid untold vitals walls";
 
 #[test]

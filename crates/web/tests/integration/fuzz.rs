@@ -1,5 +1,5 @@
-//! Runs Schemathesis against a running fleet. `tools/fuzz.py` decides which changes are made for real instead of as dry
-//! runs.
+//! Fuzzes the REST API of a running fleet with Schemathesis. `tools/fuzz.py` decides which requests make real changes
+//! and which are sent as dry runs.
 
 use anyhow::Result;
 use reeve_local::Fleet;
@@ -9,7 +9,7 @@ use crate::fixture::{self, Rest, tenant};
 
 const CHECKS: &str = "not_a_server_error,content_type_conformance,response_schema_conformance";
 
-/// `REEVE_FUZZ_ARGS` replaces the options that bound the run.
+/// Set `REEVE_FUZZ_ARGS` to replace the Schemathesis options that limit the length of the run.
 #[tokio::test(flavor = "multi_thread")]
 async fn schemathesis_finds_no_server_error() -> Result<()> {
     let fleet = fixture::start(Fleet::builder().nodes(1)).await?;

@@ -1,5 +1,5 @@
-//! The web listener's certificates and limits. Node 1 serves plain HTTP, node 2 has the cluster's certificate, and node
-//! 3 has the operator's certificate and low limits.
+//! Tests the web listener's certificates and limits. Node 1 serves plain HTTP. Node 2 serves HTTPS with a certificate
+//! from the cluster's CA. Node 3 has a certificate that the operator supplied, and a low connection limit.
 
 use std::path::Path;
 

@@ -21,7 +21,7 @@ async fn a_portal_manages_tenants_over_rest() -> Result<()> {
     a_stale_etag_changes_nothing(&admin).await.context("etags")?;
     crate::proxy::check(&admin, files.path()).await.context("nginx")?;
     tokens_have_the_rights_of_their_role(&fleet, &admin).await.context("roles")?;
-    a_join_token_needs_no_api_token(&admin).await.context("enrollment")?;
+    enrollment_needs_no_api_token(&admin).await.context("enrollment")?;
     listener::check(&fleet, &admin, files.path()).await.context("listener")?;
     newman_runs_a_tenants_life(&admin, files.path()).await.context("newman")?;
     fleet.shutdown().await
@@ -103,9 +103,9 @@ async fn tokens_have_the_rights_of_their_role(fleet: &Fleet, admin: &Rest) -> Re
     Ok(())
 }
 
-/// The error comes from the handler. That proves that the request, which has no credential, got past the admission
-/// middleware.
-async fn a_join_token_needs_no_api_token(admin: &Rest) -> Result<()> {
+/// Sends an empty enrollment request without an API token. The `BAD_FIELD` error comes from the handler, which proves
+/// that the request got past authentication.
+async fn enrollment_needs_no_api_token(admin: &Rest) -> Result<()> {
     let refused = admin.with_token("").expect(400, "POST /v1/enrollments", json!({})).await?;
     assert_eq!(refused["error"]["reason"], "BAD_FIELD", "{refused}");
     Ok(())

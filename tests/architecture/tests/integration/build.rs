@@ -1,4 +1,5 @@
-//! Checks that one development build serves for the programs, the full test suite, and any single crate's tests.
+//! Checks how cargo builds the workspace. The programs, the full test suite and a single crate's tests must all use
+//! the same cargo features, so that they can share one development build.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -18,7 +19,8 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn one_crate_is_built_with_the_features_of_the_whole_workspace() {
-    // Select the architecture and deploy crates too. They have no library, so `reeve-features` cannot depend on them.
+    // `reeve-features` exists to enable every feature that the workspace uses. It cannot depend on the architecture
+    // and deploy crates, because they have no library, so select them too.
     let selected = packages(&["-preeve-features", "-preeve-architecture", "-preeve-deploy"]);
     let whole = packages(&["--workspace"]);
     let missing: Vec<_> = whole.difference(&selected).collect();

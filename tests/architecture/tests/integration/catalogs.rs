@@ -6,8 +6,8 @@ use crate::workspace::files;
 const ALLOWED: &str = "crates/host/src/catalog_edits.rs";
 /// The words that precede a table's name in a statement that writes to the table.
 const WRITES: [&str; 6] = ["update", "update only", "delete from", "insert into", "merge into", "truncate"];
-/// The words that precede an object's name in a statement that creates the object. If one of the verbs in [`USES`]
-/// comes before them, the statement creates nothing.
+/// The keywords that precede an object's name in a statement that creates the object, as in `CREATE FUNCTION f`. A
+/// keyword is ignored if it follows a word in [`USES`], as in `DROP FUNCTION f`.
 const KINDS: [&str; 12] = [
     "function",
     "procedure",

@@ -22,8 +22,8 @@ fn graph(files: &[(String, String)]) -> Graph {
     graph
 }
 
-/// The imports that are part of a cycle. Imports of a re-export at the crate's root are reported too, because they
-/// could hide a cycle.
+/// Lists the imports that are part of a cycle. Also lists each import that uses a re-export from the crate's root,
+/// because such an import could hide a cycle.
 fn problems(graph: &Graph) -> Vec<String> {
     let mut problems = Vec::new();
     for (from, named) in graph {

@@ -6,8 +6,9 @@ use crate::workspace::{crate_sources, paths_from_root, top_module};
 /// The modules that every subject may use. The first four are value types from `reeve-types`.
 const SHARED: &str = "digest ids secret values machine access::role cluster::version";
 
-/// Each subject, and the modules that it may use in addition to `SHARED`. Only `compliance` may use all of
-/// `monitoring`. `machine` stores the alerts, so it may use `monitoring::alert`.
+/// Each subject, and the modules that it may use in addition to `SHARED`. Only `compliance` may use the whole
+/// `monitoring` module. The subject `machine` may use `monitoring::alert`, because the state machine stores the
+/// alerts.
 const MAY_USE: [(&str, &str); 12] = [
     ("access", "backup group tenant"),
     ("audit", "access backup group"),

@@ -1,4 +1,5 @@
-//! Checks that every task in the agent's three crates has an owner: `reeve_host::tasks::Tasks`, or a `JoinSet`.
+//! Checks that the agent's three crates spawn no detached tokio task. Each task must be owned by a
+//! `reeve_host::tasks::Tasks` or a `JoinSet`.
 
 use crate::workspace::{breaches, sources};
 

@@ -30,8 +30,11 @@ pub enum Fault {
     Cut(NodeRole),
     /// Cuts a node off from the other nodes and from clients.
     Isolate(NodeRole),
+    /// Drops all messages from the other nodes to one node.
     HearsNobody(NodeRole),
+    /// Drops all messages from one node to the other nodes.
     ReachesNobody(NodeRole),
+    /// Cuts the link between the leader and one follower. Both still reach the third node.
     Bridge,
     Flap(NodeRole),
     SlowEverybody,
@@ -48,6 +51,7 @@ pub enum Fault {
     StallDisk(NodeRole),
     /// Each flush of every node takes 300 ms.
     SlowDisks,
+    /// Exhausts a node's file descriptors.
     NoHandles(NodeRole),
     Clock(NodeRole, clock::Jump),
     /// Only one node's clock is wrong.
@@ -83,7 +87,7 @@ pub const PLAIN: [Fault; 16] = [
     Fault::Freeze(Follower),
 ];
 
-/// The faults that are not in `PLAIN`. They need a fleet with the right setup.
+/// The faults that are not in `PLAIN`. Some of them need fake clocks, small disks or root.
 pub const FURTHER: [Fault; 33] = [
     Fault::Slow(Leader),
     Fault::Slow(Follower),

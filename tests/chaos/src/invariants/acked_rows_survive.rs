@@ -8,7 +8,7 @@ use reeve_local::Postgres;
 use crate::violation::Violation;
 use crate::workloads::row_writers::AckedRow;
 
-/// Reads from one member the ids of the rows that the test's writers inserted.
+/// Queries one member for the ids of the rows that the test's writers inserted.
 pub async fn observe(member: &Postgres, database: &str) -> Result<BTreeSet<String>> {
     let ids = member.ask(database, "SELECT text FROM note WHERE hospital = 'writer'").await?;
     Ok(ids.lines().map(str::to_owned).collect())

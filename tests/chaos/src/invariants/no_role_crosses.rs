@@ -73,7 +73,8 @@ pub async fn observe(fleet: &Fleet, history: &History) -> Result<Observation> {
         let resolution = tenants::wait_resolved(&service, &domain(slug)).await?;
         let request = GetCredentialRequest { tenant_id: resolution.tenant.to_string(), ..Default::default() };
         let credential = service.api().resolver().get_credential(request).await?.into_inner();
-        // Retry, because a tenant that was just resumed resolves before its agent admits its logins again.
+        // Retry the login. Right after a tenant is resumed, the registry may resolve it before the agent has allowed
+        // its logins again.
         until("a tenant's own login", TIMEOUT, async || {
             let code = knock(&resolution, &credential, &resolution).await?;
             Ok(code.is_empty().then_some(()))
@@ -146,7 +147,7 @@ async fn knock(own: &Resolution, credential: &GetCredentialResponse, other: &Res
 pub fn verify(_history: &History, seen: &Observation) -> Result<()> {
     ensure!(seen.tries.iter().any(|tried| tried.from != tried.to), "no cross-tenant login was attempted");
     for tried in &seen.tries {
-        // `REFUSED` is also expected from an instance in another region. The role does not exist there, but
+        // Expect `REFUSED` even if the other tenant is on a different server, where the role does not exist.
         // `pg_hba.conf` rejects the login before PostgreSQL checks the role's password.
         let expected = if tried.from == tried.to { "" } else { REFUSED };
         ensure!(tried.code == expected, "{} at {}: {:?}, not {expected:?}", tried.from, tried.to, tried.code);

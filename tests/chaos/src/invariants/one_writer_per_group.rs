@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(
             verdict(&[("b", 2, 2, 3), ("a", 1, 0, 9)]),
             Ok(()),
-            "only the old primary's response was late"
+            "the old primary's write began in time, and only its response was late"
         );
         assert_eq!(verdict(&[("b", 2, 6, 7), ("b", 2, 2, 3), ("a", 1, 4, 5)]), Err(true));
         assert_eq!(verdict(&[("a", 2, 0, 1), ("b", 2, 2, 3)]), Err(true));

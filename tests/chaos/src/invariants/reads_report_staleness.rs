@@ -12,7 +12,7 @@ use crate::workloads::registers::{GLANCE_MAX, LocalRead, RegisterEvent};
 pub fn verify(seen: &[RegisterEvent], glances: &[LocalRead]) -> Result<()> {
     let mut acked: Vec<(u64, u64)> = seen.iter().filter_map(acked_write).collect();
     acked.sort_unstable();
-    // Replace each revision with the largest one acknowledged up to that time.
+    // Turn the revisions into a running maximum, so that each entry has the largest revision acknowledged so far.
     let mut largest = 0;
     for (_, revision) in &mut acked {
         largest = largest.max(*revision);

@@ -1,12 +1,12 @@
-//! A `Resolve` call never returns a host that is fenced at the response's revision. In addition, a linearizable call
-//! never returns a host that is fenced for the whole duration of the call.
+//! A `Resolve` call never returns a host of a group that was fenced at the revision that the response reports. In
+//! addition, a linearizable call never returns a host of a group that was fenced for the whole duration of the call.
 
 use anyhow::{Result, ensure};
 
 use super::Mutant;
 use crate::history::{Fence, History, Level, ResolveRecord};
 
-/// This invariant's input is the history itself.
+/// Corruptions that `verify` must detect. They change the history, because this invariant observes nothing else.
 pub const MUTANTS: &[Mutant<History>] = &[
     ("an answer at the fence's own revision names the host", |history| {
         if let Some(fence) = history.fences.first().cloned() {

@@ -16,7 +16,8 @@ struct Change<'a> {
     revision: u64,
 }
 
-/// Checks all registers together, which the per-key linearizability check cannot do.
+/// Compares the revisions across all keys. The linearizability checker cannot do this, because it checks each key
+/// separately.
 pub fn verify(seen: &[RegisterEvent]) -> Result<()> {
     let mut changes: Vec<Change> = seen.iter().filter_map(change).collect();
     let mut by_revision: BTreeMap<u64, &RegisterEvent> = BTreeMap::new();

@@ -28,7 +28,7 @@ pub struct Contradiction {
     pub key: String,
     /// The longest valid order that was found.
     pub order: Vec<String>,
-    /// The operations that could have come next in time, but that the search could not append to `order`.
+    /// The operations that the search could not append to `order`, although their timing allowed them to come next.
     pub stuck: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ pub fn check<M: Model>(events: &[EventOf<M>]) -> Verdict {
     Verdict::Linearizable
 }
 
-/// A call or a response in the linked list of operations that are not placed yet.
+/// A call or a response in a linked list. The list holds the operations that are not yet placed in the order.
 struct Node {
     op: usize,
     is_answer: bool,

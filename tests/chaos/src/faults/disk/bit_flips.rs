@@ -19,12 +19,13 @@ use crate::chaos_fleet::ChaosFleet;
 use crate::invariants::audit_chain_whole;
 use crate::mixed_version::{NEW, RELEASE};
 
-/// The node that bootstrapped the cluster. This fault never picks that node. `come_back` expects `join` to refuse a
-/// folder that was used before, but `join` would not recognize this node's folder as used.
+/// The node that bootstrapped the cluster. This fault never damages that node, because the check in `come_back` would
+/// fail. `come_back` expects the `join` command to refuse the damaged node's folder as already used, but `join` does
+/// not recognize the bootstrap node's folder as used.
 const FOUNDER: u64 = 1;
 
-/// Damages one node. Does nothing and returns false if no spare node is left, because the damaged node may need a
-/// spare's id to rejoin.
+/// Damages one node. That node may have to rejoin under a new id, so this function does nothing and returns false if
+/// the fleet has no spare node id left.
 pub async fn inject(world: &mut ChaosFleet) -> Result<bool> {
     if !world.fleet.can_grow() {
         return Ok(false);

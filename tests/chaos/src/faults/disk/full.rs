@@ -12,8 +12,9 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 /// The size of a node's disk. It is large enough for the data that a test writes.
 const NODE_MEGABYTES: u32 = 48;
-/// The free space on a nearly full disk. It is less than the node's disk space reserve, which is an eighth of the
-/// disk. It is still enough for the node to keep writing for a while.
+/// The free space on a nearly full disk. A node treats its disk as full when less than its reserve is free, and here
+/// the reserve is an eighth of the disk. This value is below the reserve, but still lets the node keep writing for a
+/// while.
 pub const NEARLY_FULL: u64 = 3 << 20;
 const CHUNK: usize = 256 << 10;
 

@@ -1,4 +1,4 @@
-//! Faults of disks.
+//! Disk faults.
 
 pub mod bit_flips;
 pub mod full;

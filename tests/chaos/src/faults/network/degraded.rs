@@ -13,7 +13,7 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 
 const SLOW: Duration = Duration::from_millis(40);
 const DISTANT: Duration = Duration::from_millis(500);
-/// Delays 5% of the chunks by about one TCP retransmission timeout.
+/// Delays 5% of the data chunks that the proxy forwards. The delay is about one TCP retransmission timeout.
 const STUTTER: ProxyMode = ProxyMode::Stutter { percent: 5, pause: Duration::from_millis(200) };
 const BREAK_EVERY: Duration = Duration::from_millis(400);
 

@@ -2,8 +2,9 @@
 //!
 //! Dropping all packets simulates a lost host, which neither resets nor refuses connections.
 //!
-//! Each link has its own proxy port, so the rules select links by port. The rules are in a table that a child `nft`
-//! process owns. The kernel removes the table when `nft` exits, so no rule is left even if the test process is killed.
+//! In a test fleet, each link between two processes goes through its own proxy port, so the rules select links by
+//! port. The rules are in a table that is owned by a child `nft` process. The kernel removes the table when `nft`
+//! exits, so no rule is left even if the test process is killed.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -11,8 +11,8 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole};
 /// The exit status of a node that ran out of disk space or file descriptors. Such a node may be restarted.
 const TEMPORARY_FAILURE: i32 = 75;
 
-/// Returns whether the node exited and was restarted. The node exits if, during the fault, a change to its Raft log
-/// requires opening a file.
+/// Injects the fault for the duration `long`. The node exits if it has to open a file for its Raft log during that
+/// time. In that case, this function restarts the node and returns true.
 pub async fn inject(world: &mut ChaosFleet, who: NodeRole, long: Duration) -> Result<bool> {
     let id = world.id(who).await?;
     let node = world.fleet.node(id)?;

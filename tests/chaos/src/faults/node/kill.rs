@@ -34,7 +34,7 @@ pub async fn inject(world: &mut ChaosFleet, crowd: KillTarget, long: Duration) -
     for id in &dead {
         world.fleet.node(*id)?.kill9()?;
     }
-    // With all nodes down nothing can be written, so waiting would test nothing.
+    // Skip the wait if all nodes are down, because the registry cannot change in that time.
     if crowd != KillTarget::All {
         tokio::time::sleep(long).await;
     }

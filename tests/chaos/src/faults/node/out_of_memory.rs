@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use reeve_local::Node;
 
-/// `FIRST` is the root folder of memory cgroups in cgroup v1, and `SECOND` is the root folder in cgroup v2.
+/// The root folder of the memory cgroups in cgroup v1.
 const FIRST: &str = "/sys/fs/cgroup/memory";
+/// The root folder in cgroup v2.
 const SECOND: &str = "/sys/fs/cgroup";
 /// How much more memory the node may use. A cgroup counts only the memory that a process allocates after joining it.
 const LEFT_BYTES: u64 = 1 << 20;

@@ -1,4 +1,4 @@
-//! Restarts each node gracefully in turn, including the leader.
+//! Gracefully restarts all nodes, including the leader, one at a time.
 
 use anyhow::Result;
 use reeve_local::Fleet;

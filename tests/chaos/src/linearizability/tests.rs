@@ -170,7 +170,7 @@ fn both_checkers_agree_on_thousands_of_small_histories() {
 }
 
 #[test]
-fn contradiction_in_a_long_history_is_reported() {
+fn long_history_is_checked_and_its_contradiction_reported() {
     let mut chance = StdRng::seed_from_u64(1);
     let mut events = truthful(&mut chance, 10_000, 10, 2_000);
     assert_eq!(check::<Register>(&events), Verdict::Linearizable);

@@ -23,8 +23,8 @@ pub struct Case {
     expect: Expect,
 }
 
-/// The expected response or error. For an error, `fields` must list every request field that the error reports as
-/// invalid. The other parts are compared by the rules of the module `matching`.
+/// The expected response or error. For an error, `fields` must list all of the invalid request fields that the error
+/// names. The module `matching` defines how the other parts are compared.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Expect {
@@ -67,7 +67,7 @@ fn whatever() -> Value {
     serde_json::json!({"$any": true})
 }
 
-/// All cases. `known` has a value for each `${name}` in them.
+/// Returns all cases. `known` must have a value for each `${name}` placeholder in `contract.json`.
 pub fn cases(known: &Map<String, Value>) -> Result<Vec<Case>> {
     read(TABLE, known)
 }

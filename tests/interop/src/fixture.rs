@@ -81,7 +81,8 @@ impl TestFleet {
         self.identities().join(name)
     }
 
-    /// Creates a client with an empty cache. The client uses the identity `name`, and asks for hosts in `network`.
+    /// Creates a client with an empty cache. The client uses the identity `name`, and resolves tenants to their
+    /// addresses in `network`.
     pub fn service(&self, name: &str, network: &str) -> Result<Service> {
         let service = Service::builder()
             .nodes(self.fleet.addresses())

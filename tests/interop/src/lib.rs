@@ -6,7 +6,7 @@
 //!                         └─► node/contract.js      likewise        ─► matching: one comparison for all
 //! python/live.py, node/live.js ─► program ─► watch_check: a service under load while the leader is killed
 //! ```
-//! The programs in `python` and `node` use only the protos, just as a client written in another language would. The
+//! The programs in `python` and `node` use only the proto files, without any of Reeve's client libraries. The
 //! docs use `example.rs` and the Python modules as examples. The client packages in `clients/` have separate contract
 //! tests, in `tests/integration/packages`.
 

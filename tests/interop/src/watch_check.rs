@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-/// Checks the watch events that a program printed. The program must receive the initial listing exactly once. It must
-/// then receive, also exactly once, each revision in `changes` that is newer than the listing. Each new stream must
-/// resume after the last revision that the program received.
+/// Checks the watch events that a program printed. The initial listing must arrive exactly once. Each revision in
+/// `changes` that is newer than the listing must also arrive exactly once. Each new stream must resume after the last
+/// revision that the program received.
 pub fn verify(output: &[Value], changes: &[u64]) -> Result<()> {
     let mut stands_at = 0;
     let mut listed = None;

@@ -19,7 +19,7 @@ use tonic::Request;
 const CONNECTIONS: usize = 40;
 const CALLS: usize = 60;
 const WRITES: usize = 40;
-/// This many refusals show that the limits were reached.
+/// After this many refused calls, a test assumes that the flood has reached the node's limits.
 const REFUSED_MIN: u64 = 500;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,8 +28,8 @@ static SERIAL: Mutex<()> = Mutex::const_new(());
 /// The limit for a node's resident memory during a flood.
 const RESIDENT_MAX: u64 = 512 << 20;
 
-/// Reads the cluster's status from any node that answers. The flooded node might not answer, because the admin and the
-/// flooder have the same address. The admin's new connection therefore queues behind the flooder's connections.
+/// Reads the cluster's status from any node that answers. The flooded node might not answer: the admin and the flooder
+/// have the same IP address, so the admin's new connection waits in the same queue as the flooder's connections.
 async fn cluster(admin: &Api) -> Result<GetClusterResponse> {
     until("a node to answer an admin", TIMEOUT, async || {
         let mut request = Request::new(GetClusterRequest::default());

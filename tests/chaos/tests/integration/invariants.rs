@@ -1,5 +1,5 @@
-//! Injects faults during a tenant workload, and then checks every invariant. Also verifies that each check detects its
-//! mutants, which are deliberate violations of the invariant.
+//! Injects faults during a tenant workload, and then checks every invariant. Also tests the checks themselves: each
+//! check must detect deliberate violations of its invariant, called mutants.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

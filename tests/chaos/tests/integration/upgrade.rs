@@ -124,7 +124,7 @@ async fn old_program_is_rejected_after_the_cluster_version_rises() -> Result<()>
     fleet.shutdown().await
 }
 
-/// The log entry that raised the version is compacted, so the node learns the version from its snapshot.
+/// The log entry that raised the cluster version has been compacted, so the node learns the version from its snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_program_also_exits_when_it_reads_the_new_version_from_a_snapshot() -> Result<()> {
     let settings = toml::toml! {
@@ -211,8 +211,8 @@ async fn index_entries_lost_in_a_kill_are_rebuilt() -> Result<()> {
 async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
     const TAKEN_IN: &str = "reeve_raft_snapshot_duration_seconds_count{op=\"install\"}";
     let node = fleet.node(3)?;
-    // The other nodes purge their logs only after a snapshot, which they take in the background. Until then, node 3
-    // can catch up from the log, so repeat with more writes if needed.
+    // The other nodes purge their logs only after they have taken a snapshot in the background. Until then, node 3
+    // can still catch up from the log. If that happens, try again with more writes.
     for writes in (1..).map(|time| 60 * time) {
         node.stop().await?;
         for _ in 0..writes {
@@ -232,7 +232,7 @@ async fn by_a_snapshot(fleet: &Fleet) -> Result<u32> {
     Ok(cluster(node).await?.cluster_version)
 }
 
-/// The readers must detect a node that skips the read index.
+/// The workload's readers must detect a node that serves linearizable reads without Raft's ReadIndex check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_catches_injected_bug_that_serves_stale_reads() -> Result<()> {
     const ENOUGH: usize = 20_000;
@@ -287,8 +287,8 @@ async fn check_catches_injected_bug_that_raises_the_version_early() -> Result<()
     fleet.shutdown().await
 }
 
-/// Disables the version gate to show why it is needed. Without the gate, two upgraded nodes commit a log entry that
-/// the third node cannot read.
+/// Normally, a node does not propose a command that is too new for the cluster version. This test disables that check
+/// to show why it is needed: two upgraded nodes commit a log entry that the third node cannot read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_stops_at_an_unknown_command_and_continues_once_upgraded() -> Result<()> {
     let fleet = old().node_env("REEVE_MUTANT", "skip_version_gate").start().await?;

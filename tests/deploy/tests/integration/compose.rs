@@ -15,7 +15,7 @@ use crate::fixture::{list, replicated, repo, run, strings, text, three_voters, t
 
 pub const MEMBERS: [&str; 3] = ["db-1", "db-2", "db-3"];
 
-/// The compose file as Docker Compose understands it.
+/// The output of `docker compose config` for the compose file, as JSON.
 pub fn config(compose: &Path) -> Result<Value> {
     let mut command = Command::new(compose);
     command.arg("--file").arg(repo("deploy/compose/compose.yaml"));

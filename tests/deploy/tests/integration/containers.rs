@@ -116,8 +116,8 @@ fn check_registry_backup(stack: &Engine) -> Result<()> {
     Ok(())
 }
 
-/// Runs `docker compose stop` and then `down`. In between, checks the exit codes and logs while the containers still
-/// exist.
+/// Runs `docker compose stop`, checks the exit codes and logs of the stopped containers, and then runs `docker compose
+/// down`.
 fn down(stack: &Engine) -> Result<()> {
     stack.compose("stop")?;
     for line in stack.compose("ps --all --format json")?.lines() {

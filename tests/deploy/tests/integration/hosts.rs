@@ -13,7 +13,7 @@ use crate::fixture::service::{Service, postmaster};
 use crate::fixture::wait;
 
 #[test]
-fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
+fn hosts_join_with_invitations_and_refused_commands_change_nothing() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
@@ -98,7 +98,7 @@ fn hosts_join_from_invitations_and_mistakes_change_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Runs `reeve` in a folder with its own context file. The folder's `bin` comes first on the PATH.
+/// Runs `reeve` in the given folder, which also holds the context file. The subfolder `bin` comes first on the PATH.
 struct Admin<'a>(&'a Path);
 
 impl Admin<'_> {

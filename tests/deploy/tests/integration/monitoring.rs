@@ -18,7 +18,7 @@ fn faults_fire_their_alerts_and_every_dashboard_query_returns_data() -> Result<(
     let began = now();
     with_stack(shorten_alert_delays, |stack| {
         stack.create_tenant()?;
-        // Run a backup, a drill and a switchover, so that their panels have data.
+        // Run a backup, a restore drill and a switchover, so that their dashboard panels have data.
         stack.reeve("backup create cho-ray")?;
         stack.reeve("backup verify cho-ray --drill")?;
         wait("the first scrapes", || query_has_data(stack, "reeve_tenant_up", began))?;
@@ -86,7 +86,8 @@ fn check_dashboards(stack: &Containers<'_>, began: u64) -> Result<()> {
         let expand = |query: &str, variables: &[(String, String)]| {
             variables.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value))
         };
-        // As Grafana does, take each variable's first value, or "All".
+        // Set each dashboard variable as Grafana does: to "All" if the variable offers it, otherwise to its first
+        // value.
         for variable in list(&dashboard["templating"]["list"]).filter(|one| one["type"] == "query") {
             let query = expand(text(&variable["query"]), &variables);
             let inner = query.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(')'));

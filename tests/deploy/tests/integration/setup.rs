@@ -14,7 +14,7 @@ use crate::fixture::service::{Service, postmaster};
 use crate::fixture::{back_up_and_restore, replicated, run, text, three_voters, wait};
 
 #[test]
-fn one_command_sets_up_a_machine_and_can_be_repeated_and_the_cluster_grows() -> Result<()> {
+fn setup_is_repeatable_and_creates_a_cluster_that_more_hosts_can_join() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // If the test runs as root, PostgreSQL runs as another user, who needs access to this folder.
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
@@ -80,7 +80,8 @@ fn one_command_sets_up_a_machine_and_can_be_repeated_and_the_cluster_grows() -> 
     }
     wait("two standbys", || replicated(&user.json("group get local-1")?))?;
 
-    // Without its data, as when a disk is not mounted, the node is not created again.
+    // If the node's data folder is missing, for example because a disk is not mounted, `setup` must not create a new
+    // node.
     user.stop();
     fs::rename(home.join("node/data"), dir.path().join("data"))?;
     user.fails(&setup, 4, "earlier installation")?;
@@ -88,7 +89,8 @@ fn one_command_sets_up_a_machine_and_can_be_repeated_and_the_cluster_grows() -> 
     Ok(())
 }
 
-/// Runs `reeve` in a folder with its own context file. Dropping this value stops what `reeve setup` started.
+/// Runs `reeve` in the given folder, which also holds the context file. Dropping this value stops the processes that
+/// `reeve setup` started.
 pub struct User<'a>(pub &'a Path);
 
 impl User<'_> {

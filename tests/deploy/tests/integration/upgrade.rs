@@ -134,8 +134,8 @@ fn cluster_of_the_last_release_renews_its_ca_and_the_old_programs_keep_working()
         ensure!(seen[3] != first);
         site.create_tenant("after")
     };
-    // Run `ca sync` in a loop. The CLI renews a person's certificate at most once an hour on its own, but this test's
-    // CAs expire sooner.
+    // Run `ca sync` in a loop to keep the admin's certificate valid. The CLI's automatic renewal runs at most once an
+    // hour, and this test's CAs expire sooner than that.
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -195,8 +195,8 @@ fn upgrade(site: &Site<'_>, load: &Load, nodes: &mut [Service], agent: &mut Serv
     Ok(())
 }
 
-/// A loop that changes the tenant and resolves it with the old CLI, and then writes a row. The loop runs until the
-/// test stops it or a call fails.
+/// The workload during the upgrade. Each round changes a tenant's label with the old CLI, resolves the tenant, and
+/// writes a row. The rounds continue until the test stops them or a call fails.
 #[derive(Default)]
 struct Load {
     written: AtomicU64,

@@ -66,9 +66,9 @@ async fn run_with(
     Program::start(command)?.leave().await
 }
 
-/// The shipped service config enables gRPC health checks. This test points them at an unknown service, so they fail.
-/// Python's gRPC library then treats every registry node as unhealthy, and the call times out. The Node.js library
-/// makes no health checks, so its call succeeds.
+/// The shipped service config enables gRPC health checks. This test makes the checks fail by giving them an unknown
+/// service name. Python's gRPC library then treats every registry node as unhealthy, so Python's call times out. The
+/// Node.js library makes no health checks, so its call succeeds.
 pub(super) async fn only_python_asks_for_health(
     world: &TestFleet,
     tools: &Toolchain,

@@ -39,8 +39,8 @@ async fn rust_python_and_node_are_served_alike_also_while_the_leader_dies() -> R
     for language in LANGUAGES {
         node_failures::lives(&world, &tools, language).await.with_context(|| format!("{language:?}"))?;
     }
-    // Run these cases last. Their services exit without releasing their credentials, and a later rotation would wait
-    // for that release.
+    // Run these checks last. Their services exit without releasing their credentials, so a later rotation would keep
+    // waiting for those services.
     for language in LANGUAGES {
         node_failures::leaves_a_node_that_is_alone(&world, &tools, language)
             .await

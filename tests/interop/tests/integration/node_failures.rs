@@ -83,9 +83,8 @@ fn start(world: &TestFleet, tools: &Toolchain, language: Language) -> Result<Pro
     Program::start(command)
 }
 
-/// Makes the node that serves the watch the leader, and kills it. The test changes the tenant before and after the
-/// kill.
-/// Returns the node's id and the revisions of those changes.
+/// Transfers leadership to the node that serves the watch, and kills that node. Changes the tenant before and after
+/// the kill. Returns the node's id and the revisions of those changes.
 async fn kill_the_leader(world: &TestFleet, service: &mut Program) -> Result<(u64, Vec<u64>)> {
     let victim = lead_from_the_watched_node(world, service).await?;
     let mut changes = Vec::new();
@@ -151,7 +150,8 @@ async fn all_answer(world: &TestFleet, service: &mut Program) -> Result<()> {
     Ok(())
 }
 
-/// Freezes the node that serves the watch. Resumes that node once the service watches and resolves through other nodes.
+/// Freezes the node that serves the watch. Resumes that node after the service has moved its watch and its `Resolve`
+/// calls to other nodes.
 async fn freeze_the_watched_node(world: &TestFleet, service: &mut Program) -> Result<()> {
     let frozen = service.until("a watch", watched_node).await?;
     let node = world.fleet.node(frozen)?;

@@ -15,8 +15,8 @@ use tempfile::TempDir;
 
 const CHANNEL: &str = "bank";
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a writer waits for a connection. The writers query their pools directly, and such a query waits only for
-/// the pool's timeout. As the manual advises, this timeout is therefore longer than the move's write pause.
+/// How long a writer waits for a connection. The writers query their pools directly, so a query fails when this
+/// timeout expires. The timeout must therefore be longer than the move's write pause, as the manual advises.
 const POOL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The acceptable reasons for rolling back a move. A rollback is acceptable after a fault that can destroy the move's
 /// replication slot or its copy of the database.
@@ -147,8 +147,8 @@ impl MovingTenant {
         Ok(state == State::Done)
     }
 
-    /// Runs one move with a fault. Returns the ended operation, and whether either group's primary changed. Killing
-    /// PostgreSQL is enough to cause such a change.
+    /// Runs one move with a fault. Returns the ended operation, and whether either group failed over.
+    /// `Fault::Postgres` can also cause a failover.
     async fn try_move(&mut self, moment: &str, fault: Fault) -> Result<(Operation, bool)> {
         let (source, target) = self.prepare().await?;
         let primary = |side| if side == Side::Source { &source } else { &target };

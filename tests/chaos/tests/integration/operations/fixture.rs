@@ -31,8 +31,8 @@ pub struct Case {
 }
 
 impl Case {
-    /// The cases for an operation that runs forward. They kill each victim before and after each step that the agent
-    /// runs.
+    /// The cases for an operation that is not rolled back. They kill each victim before and after each of the agent's
+    /// steps.
     pub fn forth(kind: Kind) -> Vec<Case> {
         Case::all(goals(kind), "forward")
     }
@@ -60,7 +60,7 @@ impl Case {
         all
     }
 
-    /// Whether this case is at the operation's last agent step.
+    /// Whether this case's failpoint is in the last step that the agent runs for this kind of operation.
     pub fn is_last_of(&self, kind: Kind) -> bool {
         goals(kind).last().is_some_and(|last| last.as_str() == self.step)
     }

@@ -4,8 +4,8 @@
 //! at that moment and the victim gets SIGKILL. Each operation must either complete or be rolled back. A completed
 //! operation must have been applied only once. A rolled-back onboarding or a deletion must leave nothing behind.
 //!
-//! The registry itself runs an operation's last step when it applies the agent's last report. The agent therefore has
-//! no failpoint for that step. To cover the step, the tests also kill the victim right after the operation ends.
+//! An operation's last step has no failpoint in the agent, because the registry runs that step when it applies the
+//! agent's last report. To cover that step, the tests also kill the victim right after the operation ends.
 
 use anyhow::{Context, Result, bail, ensure};
 use reeve_client::grpc::reason;
@@ -118,8 +118,9 @@ impl PausableFleet {
     }
 }
 
-/// Checks that the agent answers a repeated step with the result from its journal. The exception is an agent that was
-/// killed before it journaled the result. That agent runs the step again, and must find nothing left to apply.
+/// Checks that the `migrate` and `seed` steps applied their files only once. When a step is sent again, the agent
+/// returns the result from its journal. If the agent was killed before it journaled the result, it runs the step again
+/// and must find no files left to apply.
 fn was_applied_once(ended: &Operation, case: &Case) -> Result<()> {
     let applies = |step: &&Step| ["migrate", "seed"].contains(&step.name.as_str()) && step.attempt == 1;
     for step in ended.steps.iter().filter(applies) {
@@ -150,7 +151,8 @@ async fn onboarding_is_atomic_with_a_kill_around_any_step() -> Result<()> {
     for case in &cases {
         here += usize::from(held.onboard(case).await.with_context(|| case.name())?);
     }
-    // An operation waits for a killed PostgreSQL to recover, so at most half of those cases may end in a rollback.
+    // An operation waits for a killed PostgreSQL to recover, so rollbacks should be rare. Allow a rollback in at most
+    // half of the cases that kill PostgreSQL.
     let died = cases.iter().filter(|case| case.victim == Victim::Postgres);
     let least = cases.len() - died.count() / 2;
     ensure!(here >= least, "only {here} of {} tenants were created", cases.len());
@@ -161,8 +163,8 @@ async fn onboarding_is_atomic_with_a_kill_around_any_step() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
-    // Every rollback ends with these two steps, no matter where it begins. Their cases are tested further below, by
-    // cancelling the onboarding at different steps.
+    // Every rollback ends with `create_roles` and `prove_absence`, no matter where it begins. The second loop below
+    // tests the cases of these two steps by cancelling the onboarding at different steps.
     let (last, others): (Vec<Case>, Vec<Case>) = Case::back(Kind::Onboard)
         .into_iter()
         .partition(|case| ["create_roles", "prove_absence"].contains(&case.step));
@@ -182,8 +184,8 @@ async fn rollback_leaves_nothing_with_a_kill_around_any_step() -> Result<()> {
     held.fleet.shutdown().await
 }
 
-/// The tenant stays available throughout. After each case, its HBA rules must be entirely new or entirely old, and
-/// must match the allowlist in the registry.
+/// The tenant stays available throughout. After each case, its HBA rules must match the allowlist in the registry, and
+/// must not be a mix of old and new rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allowlist_changes_are_atomic_and_scans_change_nothing_with_a_kill_around_any_step() -> Result<()> {
     let held = PausableFleet::start().await?;
@@ -285,8 +287,8 @@ impl PausableFleet {
         self.is_gone(&ended).await
     }
 
-    /// Waits for the operation to end. If the case's failpoint is "before" the agent's last step, also kills the
-    /// victim again right after the operation ends. That second kill must not change the result.
+    /// Waits for the operation to end. If the case's failpoint is the "before" moment of the agent's last step, kills
+    /// the victim a second time after the operation ends. The second kill must not change the result.
     async fn ended_for_good(&self, id: &str, case: &Case, kind: Kind) -> Result<Operation> {
         if !case.is_last_of(kind) || case.moment != "before" {
             return self.ended(id).await;

@@ -144,14 +144,15 @@ async fn rotate(held: &PausableFleet, leaked: bool) -> Result<Operation> {
     answer.into_inner().operation.context("no operation")
 }
 
-/// Fetches the credential. The registry then counts the service as holding it.
+/// Fetches the credential. The registry records that the service holds this version, and a rotation then waits for the
+/// service.
 async fn read(service: &Fleet) -> Result<GetCredentialResponse> {
     let tenant = tenants::wait_resolved(service, DOMAIN).await?;
     let request = GetCredentialRequest { tenant_id: tenant.tenant.to_string(), ..Default::default() };
     Ok(service.api().resolver().get_credential(request).await?.into_inner())
 }
 
-/// Acknowledges that the service holds no credential older than `version`.
+/// Reports to the registry that the service has released all credentials older than `version`.
 async fn let_go(service: &Fleet, version: u64) -> Result<()> {
     let kept = AcknowledgeCredentialRequest {
         tenant_id: tenants::wait_resolved(service, DOMAIN).await?.tenant.to_string(),
@@ -181,7 +182,7 @@ async fn lets_in(held: &PausableFleet, service: &Fleet, credential: &GetCredenti
         .password(&credential.password)
         .ssl_mode(PgSslMode::VerifyFull)
         .ssl_root_cert_from_pem(tenant.server_ca_pem().as_bytes().to_vec());
-    // Wait for PostgreSQL first, so that a failed login is due to the password.
+    // Wait until PostgreSQL is up, so that the login below can fail only because of the credential.
     held.ask("postgres", "SELECT 1").await?;
     match options.connect().await {
         Ok(session) => Ok(session.close().await.map(|()| true)?),
@@ -283,7 +284,7 @@ async fn one_login_remains_with_a_kill_around_any_step() -> Result<()> {
 /// Covers the two steps that the registry runs itself, between the agent's steps. The registry publishes the new
 /// credential, and then waits for the clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_credentials_work_while_a_service_holds_the_old_one_despite_a_kill() -> Result<()> {
+async fn both_credentials_work_after_a_kill_while_the_rotation_waits_for_a_service() -> Result<()> {
     let held = hospital(3).await?;
     let looking = held.fleet.service_client("looking", &[]).await?;
     for victim in [Victim::Agent, Victim::Postgres, Victim::Leader] {

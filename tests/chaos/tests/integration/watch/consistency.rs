@@ -152,7 +152,7 @@ async fn watchers_receive_every_change_once_and_in_order_under_faults() -> Resul
     world.shutdown().await
 }
 
-/// Checks that the checker detects an injected bug, without any other fault.
+/// Runs nodes with the injected bug `mutant` and no other fault. `verify` must report a violation of `property`.
 async fn must_be_found(mutant: &str, property: &str) -> Result<()> {
     let mut world = ChaosFleet::start(registry().node_env("REEVE_MUTANT", mutant), SEED).await?;
     let is_enough = |streams: &[Stream]| deltas(streams) > 500 && bookmarks(streams) > 50;

@@ -52,7 +52,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
         ensure!(reeve("tenant get cho-ray")?["state"] == "active");
 
         // Check that backups and restores work under the systemd unit's restrictions, which also apply to pg_dump,
-        // pgBackRest and the scratch server.
+        // pgBackRest and the temporary PostgreSQL server of a point-in-time restore.
         healthy()?;
         hosts[0].sh("chown postgres: /mnt/backups")?;
         reeve("backup store add /mnt/backups --region vn")?;
@@ -74,7 +74,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
                     ensure!(host.sh(AGENT)? != agent, "the old agent still runs");
                     host.sh("systemctl is-active reeve-agent")
                 })?;
-                // Wait for longer than a lease.
+                // Wait long enough for the primary's lease to expire if the new agent does not renew it.
                 std::thread::sleep(std::time::Duration::from_secs(4));
                 ensure!(
                     healthy()? == index && host.sh(&others)? == before,
@@ -116,7 +116,7 @@ fn the_packages_install_a_cluster_whose_postgresql_outlives_its_agent() -> Resul
     })
 }
 
-/// The position of an agent's host: 0 for `db1`.
+/// Converts an agent's name to the index of its host, for example `db1` to 0.
 fn index_of(agent: &str) -> Result<usize> {
     Ok(agent.trim_start_matches("db").parse::<usize>()? - 1)
 }

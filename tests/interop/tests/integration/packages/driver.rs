@@ -11,8 +11,8 @@
 //! | `read` | `host` | the columns of [`PROBE`], from the read pool |
 //! | `each` | optional `channel`, `labels`, `copies` | `slugs`: the sorted slugs of the tenants that a job ran for |
 //!
-//! The reply to a failed request has the field `error`. If the error is one of the client's own, the reply also has
-//! `status` and `reason`.
+//! The reply to a failed request has the field `error`. If the error comes from Reeve's client library, the reply also
+//! has `status` and `reason`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -99,8 +99,8 @@ pub async fn gives_up(node: &Node, why: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Repeats the command that the next version adds, until the registry's refusal names the node that is not upgraded.
-/// `behind` is that node's id. Fails if the command is ever accepted.
+/// Checks that the registry refuses the next version's new command. Retries until the error message names node
+/// `behind`, which is not upgraded yet. Fails if the command is ever accepted.
 pub async fn refuses_new(api: &Api, name: &str, behind: u64) -> Result<()> {
     let expected = format!("node {behind} runs {}", PROGRAM);
     until("a refusal that names the outdated node", TIMEOUT, async || {

@@ -41,7 +41,8 @@ impl RunHistory {
     }
 
     /// Fails with a `Violation` if the history is not linearizable, or if a response reports a wrong revision or
-    /// staleness. Fails with an ordinary error if too many outcomes are unknown to check the history.
+    /// staleness. Fails with an ordinary error if the history cannot be checked because too many operations have an
+    /// unknown outcome.
     pub fn verify(&self) -> Result<()> {
         match check::<Register>(&self.seen) {
             Verdict::Linearizable => {}
@@ -83,7 +84,7 @@ pub async fn play(
     .await
 }
 
-/// Runs the workload during `story`. Afterwards all nodes must serve again and reach the same state.
+/// Runs the workload while `story` injects its faults. Afterwards all nodes must serve again and reach the same state.
 pub async fn play_while(
     world: &mut ChaosFleet,
     registers: &mut Registers,
@@ -112,7 +113,7 @@ async fn tell(
     registers.meet(&world.fleet);
     serves_again(registers).await?;
     world.fleet.wait_whole().await.context("after all faults were healed")?;
-    // Keep the workload running, so that every recovered node serves some of it.
+    // Keep the workload running a little longer, so that every recovered node serves some requests.
     tokio::time::sleep(BETWEEN).await;
     until("enough answers", TIMEOUT, async || Ok((registers.completed() >= COMPLETED_MIN).then_some(())))
         .await?;

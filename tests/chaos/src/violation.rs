@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_violation_counts_as_broken_even_after_context_is_added() {
+    fn added_context_does_not_change_whether_an_error_is_a_violation() {
         let broken: Result<()> = Err(Violation("two copies".to_owned()).into());
         let error = broken.context("while links were slow").unwrap_err();
         assert!(is_broken(&error) && format!("{error:#}").contains("two copies"));

@@ -26,7 +26,7 @@ pub async fn play() -> Result<()> {
     let is_new = before.iter().zip(&after).all(|(before, after)| before != after);
     ensure!(is_new, "a node has its old certificate");
     nodes_agree::hold(&fleet).await?;
-    // A restarted node uses the certificate on its disk, so check that too.
+    // Restart each node, to check that the new certificate on its disk works too.
     for node in fleet.nodes() {
         node.kill9()?;
         node.start()?;

@@ -17,8 +17,8 @@ const REGION: &str = "vn";
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// The longest deadline that the registry accepts.
 const DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
-/// Attempts per client. When many clients read the same value, only one can increment it, so each client tries several
-/// times.
+/// The number of attempts per client. If many clients read the same value, only one client's compare-and-set succeeds,
+/// so each client tries several times.
 const TURNS: u64 = 3;
 
 pub async fn play() -> Result<()> {

@@ -1,4 +1,11 @@
-//! Checks six properties of a watch: ordered, unique, reliable, atomic, resumable, bookmarkable.
+//! Checks the streams of the `Watch` call for six properties:
+//!
+//! * ordered: revisions arrive in increasing order.
+//! * unique: nothing arrives twice.
+//! * reliable: no change is skipped.
+//! * atomic: all changes of one revision arrive together.
+//! * resumable: a resumed stream delivers only revisions after its starting point.
+//! * bookmarkable: when a bookmark arrives, every change up to its revision has been delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 

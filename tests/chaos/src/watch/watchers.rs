@@ -57,7 +57,7 @@ struct Watcher {
 }
 
 impl Watchers {
-    /// Starts the watchers. `each` is the number of watchers per behaviour and node.
+    /// Starts `each` watchers for every combination of behaviour and node.
     pub fn begin(fleet: &Fleet, each: usize, seed: u64) -> Watchers {
         let (goal, waited_for) = watch::channel(None);
         let mut watchers = Watchers { tasks: JoinSet::new(), streams: Arc::default(), goal };

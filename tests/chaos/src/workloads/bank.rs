@@ -48,7 +48,7 @@ struct Record {
     repeated_numbers: usize,
 }
 
-/// The workload, which writes until this value is dropped.
+/// A running workload. Its writers stop when it is dropped.
 pub struct Bank {
     record: Arc<Mutex<Record>>,
     _services: JoinSet<()>,

@@ -48,8 +48,8 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// Starts flooding one node. `connections` is the number of connections, and `calls` is the number of concurrent
-    /// calls on each. Also opens the same number of half-open connections, which never send anything.
+    /// Starts flooding one node. Opens `connections` connections, and makes `calls` concurrent calls on each. Also
+    /// opens another `connections` half-open connections, which never send anything.
     pub fn begin(node: &Node, who: &Credentials, connections: usize, calls: usize) -> Result<Flood> {
         let mut flood =
             Flood { tasks: JoinSet::new(), goes_on: Arc::new(AtomicBool::new(true)), counts: Arc::default() };

@@ -29,7 +29,7 @@ struct Record {
     errors: Vec<String>,
 }
 
-/// Writers that run until this value is dropped or stopped.
+/// Running writers. They stop when `stop` is called or this struct is dropped.
 pub struct RowWriters {
     record: Arc<Mutex<Record>>,
     tasks: JoinSet<()>,

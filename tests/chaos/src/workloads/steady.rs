@@ -17,8 +17,8 @@ use tonic::{Request, Status};
 
 const WRITERS: usize = 4;
 const READERS: usize = 3;
-/// The timeout of one attempt. It is longer than an election takes. `TRIES_MAX` such timeouts together are longer than
-/// a node takes to restart.
+/// The timeout of one attempt. One attempt can outlast an election, and `TRIES_MAX` attempts can outlast a node's
+/// restart.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 6;
 

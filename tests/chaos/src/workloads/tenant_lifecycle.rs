@@ -20,8 +20,8 @@ use tonic::{Code, Request, Status};
 use crate::cluster::{CHANNEL, REGIONS};
 use crate::history::{Call, Fence, Level, Outcome, Recorder, ResolveRecord, TenantAction};
 
-/// The timeout of one attempt. It is longer than an election takes. `TRIES_MAX` such timeouts together are longer than
-/// any injected fault lasts.
+/// The timeout of one attempt. One attempt can outlast an election, and `TRIES_MAX` attempts can outlast any injected
+/// fault.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES_MAX: usize = 12;
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -243,9 +243,9 @@ pub async fn ask(
     Ok(())
 }
 
-/// Fences a group, and waits until every node and PostgreSQL enforce the fence. Then unfences the group, waits until
-/// every node returns the group's hosts again, and checks that a login succeeds. `login` must belong to a tenant in
-/// the group.
+/// Fences a group, and waits until the registry nodes return no hosts for it and PostgreSQL refuses `login`. Then
+/// unfences the group, waits until every node returns the hosts again, and checks that `login` succeeds. `login` must
+/// belong to a tenant in the group.
 pub async fn fence_for_a_while(
     fleet: &Fleet,
     recorder: &Recorder,

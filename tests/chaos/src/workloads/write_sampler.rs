@@ -80,7 +80,8 @@ impl WriteSampler {
     /// Makes the sampler's commits wait for standbys, as the commits of other clients do.
     ///
     /// Use this in tests that freeze a whole host. When the host resumes, the old primary runs for a moment before the
-    /// guard process stops it. In that moment, the old primary would accept a commit that does not wait for a standby.
+    /// agent's watchdog, the guard process, stops it. In that moment, the old primary would accept a commit that does
+    /// not wait for a standby.
     pub fn use_synchronous_commits(&self) {
         self.shared.is_synchronous.store(true, Ordering::SeqCst);
     }

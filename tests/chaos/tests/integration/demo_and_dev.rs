@@ -27,8 +27,8 @@ fn running_in(dir: &str) -> Result<BTreeSet<String>> {
 
 /// Returns the processes that still run after a fleet has stopped.
 ///
-/// If only pgBackRest's workers are left, this waits for them. After an interrupted base backup, the workers exit by
-/// themselves once they notice that their main process has ended.
+/// If only pgBackRest's workers are left, this function first waits for them to exit. An interrupted base backup
+/// leaves the workers running until they notice that their main process has ended.
 fn left_running_in(dir: &str) -> Result<BTreeSet<String>> {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {

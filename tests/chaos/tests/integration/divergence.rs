@@ -13,7 +13,7 @@ use reeve_local::{Fleet, Node, until};
 const TIMEOUT: Duration = Duration::from_secs(180);
 const FATAL: i32 = 70;
 
-/// Starts a fleet in which this node diverges, and waits until the node has exited.
+/// Starts a fleet in which an injected bug makes the state of node `odd` diverge, and waits until that node has exited.
 async fn without(odd: u64) -> Result<Fleet> {
     let fleet = registry().node_env_of(odd, "REEVE_MUTANT", "stray_state").start().await?;
     let strayed = fleet.node(odd)?;

@@ -37,7 +37,7 @@ fn stale() -> Option<ReadLevel> {
     Some(ReadLevel { level: Some(Level::Stale(Default::default())) })
 }
 
-/// All steps share one fleet, because starting it takes most of the time.
+/// All the checks share one fleet, because starting a fleet takes most of the test's time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenants_work_end_to_end() -> Result<()> {
     let small_snapshots = "[raft]\nsnapshot_entries = 60\ntrailing_entries = 10".parse()?;

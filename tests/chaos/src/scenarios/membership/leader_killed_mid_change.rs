@@ -12,7 +12,8 @@ use crate::chaos_fleet::{ChaosFleet, NodeRole, SPARES, registry};
 use crate::nemesis::{play_while, registers};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The delay on every link. A commit takes twice as long, which gives the test time to notice that a change has begun.
+/// The delay on every link. A commit needs a round trip, so the test has twice this time to notice that a change has
+/// begun.
 const DELAY: Duration = Duration::from_millis(200);
 
 pub async fn play() -> Result<()> {

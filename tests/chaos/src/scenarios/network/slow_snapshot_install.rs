@@ -14,7 +14,8 @@ use crate::nemesis::{play_while, registers};
 use crate::probes::metrics::metric;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How many entries the cluster commits while the follower lags. This is more than twice as many as the log keeps.
+/// How many entries the cluster commits while the follower lags. The Raft log keeps fewer than half as many entries,
+/// so the follower needs a snapshot.
 const FAR: u64 = 100;
 const SNAPSHOT_ENTRIES: &str = "20";
 const TRAILING_ENTRIES: &str = "2";
@@ -37,8 +38,8 @@ pub async fn play() -> Result<()> {
         let before = applied(world).await?;
         node.kill9()?;
         goes_on(world, before + FAR).await?;
-        // The node may have been writing its own snapshot when it was killed. That snapshot has a lower index than
-        // this value, so `is_coming` does not mistake it for a transfer.
+        // The node may have been killed while it was writing its own snapshot. Raise `before` above that snapshot's
+        // index, so that `is_coming` does not mistake the partial file for a transfer.
         let before = before + FAR / 2;
         for other in world.others(id) {
             world.fleet.hops().set_between(id, other, ProxyMode::Delay(SLOW));

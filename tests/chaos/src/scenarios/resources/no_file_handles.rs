@@ -1,4 +1,4 @@
-//! The leader, then a follower, runs out of file descriptors while connections break.
+//! A node runs out of file descriptors while its connections break: first the leader, and then a follower.
 //!
 //! Responses stay correct, and all nodes recover when descriptors are available again. A node may exit only if it has
 //! to truncate its Raft log, which requires opening a file. Its exit status must then indicate a temporary failure.

@@ -1,5 +1,5 @@
-//! A node detects corrupted files and reports their names. It refuses to start if it cannot run safely, and it
-//! recovers the data from the other nodes.
+//! A node detects corrupted files and reports their names. If it cannot run safely, it refuses to start. The damaged
+//! data is recovered from the other nodes.
 //!
 //! Damaged data is never used, and no acknowledged write is lost.
 
@@ -227,7 +227,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
     let whole = || files(&folder, |name| !name.contains('.'));
     until("two snapshots", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
 
-    // While the node runs, the scrub finds the damage, and a new snapshot is written.
+    // Damage a snapshot while the node runs. The scrub must find the damage, and the node must write a new snapshot.
     let newest = whole()?.pop().context("no snapshot")?;
     let middle = std::fs::metadata(&newest)?.len() as usize / 2;
     flip(&newest, middle, 3)?;
@@ -253,7 +253,7 @@ async fn damaged_snapshot_is_set_aside_by_the_scrub_and_at_startup() -> Result<(
         "the log does not name the damaged snapshot"
     );
 
-    // At startup, the node falls back to an older snapshot.
+    // Damage a snapshot while the node is stopped. At startup, the node must fall back to an older snapshot.
     write(&fleet, "more", 60).await?;
     until("two snapshots again", TIMEOUT, async || Ok((whole()?.len() == 2).then_some(()))).await?;
     victim.stop().await?;

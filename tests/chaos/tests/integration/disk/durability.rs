@@ -26,7 +26,7 @@ fn registry() -> Builder {
     Fleet::builder().regions(no_regions)
 }
 
-/// A registry that takes a snapshot before all `WRITES` are done.
+/// A registry that takes snapshots so often that `WRITES` writes trigger at least one.
 fn snapshotting() -> Builder {
     registry().node_settings(toml::toml! {
         [raft]
@@ -116,7 +116,7 @@ async fn failed_log_flush_stops_the_node_and_is_not_retried() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_archive_block_flush_is_not_retried_and_loses_no_record() -> Result<()> {
-    // The node exits at once, although no snapshot is due.
+    // Use a registry that takes no snapshot during the test. The node must exit at once, even without a snapshot.
     let failed = fail_archive(registry(), "blocks", "fdatasync:error=EIO").await?;
     ensure!(failed.is_once(FATAL, "Input/output error"), "{failed:?}");
     Ok(())
@@ -161,8 +161,8 @@ impl FlushFailure {
     }
 }
 
-/// Fails the flushes of one file of a follower's archive, until the node exits or two snapshots have failed. The node
-/// is then restarted, and must have every record.
+/// Makes every flush of one file in a follower's archive fail, until the node exits or has twice failed to take a
+/// snapshot. Then restarts the node if it exited, and checks that it has every audit record.
 async fn fail_archive(registry: Builder, file: &str, fault: &str) -> Result<FlushFailure> {
     let fleet = registry.start().await?;
     let leader = fleet.leader().await?.id();
@@ -258,8 +258,9 @@ async fn check_catches_injected_bug_that_trusts_a_restored_folder() -> Result<()
 /// Restores an old copy of a node's entire folder. The copy includes the file that records how far the log was flushed,
 /// so the node cannot detect the rollback by itself.
 ///
-/// The latest acknowledged writes then exist only on the old leader, which is down. The third node missed those
-/// writes, but it recorded how far the restored node's log once reached. That record reveals the rollback.
+/// After the restore, the latest acknowledged writes exist only on the old leader, which the test kills. The third
+/// node missed those writes. But it had earlier recorded the restored node's log position, and that record reveals the
+/// rollback.
 async fn restore_an_old_copy_of_a_folder(registry: Builder) -> Result<()> {
     let fleet = registry.start().await?;
     let up = fleet.leader().await?;

@@ -137,7 +137,7 @@ async fn writes_are_refused_while_a_majority_of_disks_is_full_and_resume_afterwa
     fleet.shutdown().await
 }
 
-/// The disks suddenly have no free byte left, while snapshots are constantly due.
+/// Fills the disks to the last byte, on nodes that try to take a snapshot every 20 log entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_node_exits_when_its_disk_is_completely_full() -> Result<()> {
     let (fleet, disks) = on_small_disks(with_snapshots_every(20)).await?;
@@ -383,8 +383,8 @@ async fn node_on_a_completely_full_disk_starts_by_deleting_its_ballast() -> Resu
 async fn a_leader_with_a_slow_disk_hands_over_and_no_change_fails() -> Result<()> {
     let fleet = registry().start().await?;
     let slow = fleet.leader().await?;
-    // Besides slowing the flushes, make the node recreate its ballast file, and block that `fallocate` for longer than
-    // the test runs.
+    // Slow down the flushes. Also delete the ballast file, so that the node calls `fallocate` to recreate it, and
+    // block that call for longer than the test runs.
     let flushes = ["-e", "inject=fdatasync:delay_enter=4000000"];
     let slow_fallocate = ["-e", "inject=fallocate:delay_enter=90000000"];
     let fault = [flushes, slow_fallocate].concat();

@@ -1,4 +1,4 @@
-//! Elections that are interrupted, or that have no safe candidate.
+//! Tests elections of a new PostgreSQL primary that are interrupted, or that have no safe candidate.
 
 use anyhow::{Context, Result, ensure};
 use reeve_chaos::invariants::one_writer_per_group;
@@ -67,8 +67,8 @@ async fn after_losing_primary_and_a_standby_failover_waits_for_that_standby_or_a
 /// Simulates the loss of the primary and its first standby, and checks that the second standby is not promoted.
 async fn lose_two(group: &LoadedGroup, primary: &Primary) -> Result<()> {
     let standby = primary.standbys[0].name();
-    // Cut the primary off first. Otherwise the lost standby might be removed from the quorum before the primary is
-    // lost.
+    // Cut the primary off from the registry first. Otherwise the lost standby might be removed from the synchronous
+    // quorum before the primary is lost, and a failover to the second standby would then be safe.
     group.fleet.cut_from_registry(primary.name());
     group.fleet.lose_host(standby)?;
     group.fleet.lose_host(primary.name())?;

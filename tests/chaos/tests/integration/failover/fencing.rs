@@ -1,5 +1,5 @@
-//! If a primary's agent is dead or its processes are frozen, that primary is stopped before a new primary accepts
-//! writes.
+//! Tests that the old primary is stopped before a new primary accepts writes, even if the old primary is frozen or its
+//! agent is dead. If the agent is dead, a separate watchdog process, the guard, stops PostgreSQL.
 
 use std::time::Duration;
 

@@ -43,7 +43,8 @@ async fn haproxy_sends_writes_to_the_primary_and_reads_to_a_current_standby() ->
     old.postgres().ask("postgres", write).await?;
     wait_status(new, "GET", "/replica?lag=64kB", 503).await?;
     wait_status(new, "GET", "/replica", 503).await?;
-    // The agent restarts the standby without a TCP listener. WAL replay must still be paused after the restart.
+    // The standby now refuses tenants, so the agent restarts it without a TCP listener, which makes clients try their
+    // next host. WAL replay must still be paused after the restart.
     until("the restart", TIMEOUT, async || {
         let is_held = "SELECT current_setting('listen_addresses') = '' AND pg_is_wal_replay_paused()";
         Ok((new.postgres().ask("postgres", is_held).await? == "t").then_some(()))

@@ -31,7 +31,8 @@ async fn a_hung_primary_is_replaced_and_standbys_that_do_not_replay_are_fenced()
 
 async fn promoted_standby_is_cloned(group: &LoadedGroup) -> Result<()> {
     let standby = group.recover().await?.standbys.remove(0);
-    // Record what the standby reports now. It may already have diverged WAL from an earlier time as the primary.
+    // Record the standby's report before the promotion. This member may have been the primary earlier in the test, so
+    // it may already report diverged WAL.
     let before = group.wait_member(standby.name(), "to serve reads", |member| member.readable);
     let before = before.await?;
     let marker = standby.postgres().data_dir().join("from-before-the-promotion");
@@ -68,10 +69,10 @@ async fn held_replay_blocks_no_failover(group: &LoadedGroup) -> Result<()> {
     group.wait_failover(&primary).await.map(drop)
 }
 
-/// Hangs only the postmaster, so open sessions and the standbys keep working.
+/// Suspends only the postmaster process. Open sessions and the standbys keep working.
 ///
-/// The test also creates an unlogged sequence just before the hang. The new primary must be able to use that sequence,
-/// although the sequence is newer than its last restartpoint.
+/// The test also creates an unlogged sequence just before the hang. The standby that is promoted must be able to use
+/// the sequence, although the sequence was created after that standby's last restartpoint.
 async fn hung_postmaster_is_replaced(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();
@@ -115,8 +116,8 @@ async fn a_primary_is_replaced_if_it_cannot_commit_but_not_if_it_runs_out_of_con
     group.finish().await
 }
 
-/// Uses up all of the primary's connections, including those reserved for the agent. The connections stay open for
-/// longer than the agent would tolerate a real fault.
+/// Uses up all of the primary's connections, including those reserved for the agent. The connections stay open long
+/// enough that a real fault would have caused a failover.
 async fn exhausted_connections_are_no_fault(group: &LoadedGroup) -> Result<()> {
     let primary = group.recover().await?;
     let postgres = primary.agent.postgres();

@@ -101,7 +101,8 @@ async fn a_new_leader_waits_until_the_lease_granted_by_the_old_leader_expires() 
     })
     .await?;
 
-    // The members call a follower, which must ask the leader which member restarts next.
+    // Request a rolling restart. The members send their heartbeats to a Raft follower, so the follower must ask the
+    // leader which member restarts next.
     let restart =
         v1::RestartGroupRequest { request_id: request_id(), group: GROUP.into(), ..Default::default() };
     fleet.api().groups().restart_group(restart).await?;

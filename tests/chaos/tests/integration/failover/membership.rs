@@ -54,7 +54,8 @@ async fn the_primary_may_die_at_each_step_of_adding_or_removing_a_standby() -> R
     group.finish().await
 }
 
-/// Simulates the loss of the current primary's host. The primary may have changed since `earlier` was recorded.
+/// Simulates the loss of the current primary's host. The primary may have changed since `earlier` was recorded, so
+/// this function picks the member that accepted the latest sampled write.
 async fn lose(group: &LoadedGroup, earlier: &Primary) -> Result<()> {
     let now = group.sampler.samples().pop().map(|sample| sample.member);
     group.fleet.lose_host(now.as_deref().unwrap_or(earlier.name()))?;

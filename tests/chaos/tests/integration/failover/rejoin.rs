@@ -36,7 +36,7 @@ async fn a_diverged_primary_rejoins_and_its_wal_is_kept_and_reported() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_rejoins_after_it_or_the_source_server_was_killed_during_a_rewind() -> Result<()> {
+async fn a_member_rejoins_even_if_either_server_is_killed_during_pg_rewind() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     let (old, _) = stall_rewind(&group, "first").await?;
     group.fleet.lose_host(old.name())?;

@@ -33,7 +33,7 @@ async fn switchovers_and_clean_stops_lose_nothing_in_any_durability() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_primary_is_replaced_and_rejoins_and_a_standby_is_cloned() -> Result<()> {
+async fn failover_rejoining_and_cloning_work_over_a_slow_link() -> Result<()> {
     let group = LoadedGroup::start(builder()).await?;
     for fault in ["PostgreSQL killed", "host lost", "isolated"] {
         let primary = group.recover().await?;

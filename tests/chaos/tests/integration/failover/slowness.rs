@@ -13,7 +13,7 @@ use reeve_local::{Builder, ProxyMode, tenants};
 
 use super::fixture::{LoadedGroup, TENANT, TIMEOUT, builder, create_tenant};
 
-/// The environment variable that sets how many host losses the test with a starved CPU injects.
+/// The environment variable that sets how often the CPU starvation test simulates the loss of the primary's host.
 const HOST_LOSSES: &str = "REEVE_HOST_LOSSES";
 const LOAD: usize = 30;
 
@@ -52,6 +52,7 @@ async fn a_group_keeps_working_when_every_disk_flush_takes_300_ms() -> Result<()
     group.finish().await
 }
 
+/// Simulates the loss of the primary's host while busy loops starve the CPU. No acknowledged row may be lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_starved_machine_loses_hosts_and_no_row() -> Result<()> {
     let losses = std::env::var(HOST_LOSSES).map_or(Ok(2), |text| text.parse());

@@ -12,8 +12,8 @@ use sqlx::postgres::PgConnectOptions;
 use super::admission::{connect, onboard, open, scan, suspend, wait_refused};
 use super::fixture::{BEYOND_LEASE, GROUP, LoadedGroup, TENANT, TIMEOUT, builder};
 
-/// The files that each round damages, relative to a member's folder. If the agent can fall back on one file when
-/// another is lost, the two files are in separate rounds.
+/// The files to damage in each round, relative to a member's folder. The agent can recover from the loss of some files
+/// by using another file, so such files are never damaged in the same round.
 const ROUNDS: [&[&str]; 8] = [
     &["agent/replication.json"],
     &["agent/doors/doors.json"],

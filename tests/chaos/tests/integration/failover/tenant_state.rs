@@ -126,7 +126,8 @@ async fn write_as(group: &LoadedGroup, login: &PgConnectOptions) -> Result<()> {
     Ok(())
 }
 
-/// Whether the member refuses this login from this address. Retries only until PostgreSQL first answers.
+/// Whether the member refuses this login from this address. Connection errors are retried, but the first time that
+/// PostgreSQL accepts or refuses the login decides the result.
 async fn is_refused(
     group: &LoadedGroup,
     member: &str,

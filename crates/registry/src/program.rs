@@ -126,9 +126,9 @@ pub fn main() -> ExitCode {
     ExitCode::from(status(&error))
 }
 
-/// The exit status for an error. The status is 70 if the data folder is damaged, rolled back or from a newer release.
-/// A restart would fail again in those cases, so 70 means that the service manager must not restart the node
-/// (docs/reference/hosts.md).
+/// The exit status for an error. The status is 70 if the data folder is damaged, was rolled back or was written by a
+/// newer release. A restart would fail again in those cases, so 70 means that the service manager must not restart the
+/// node (docs/reference/hosts.md).
 fn status(error: &anyhow::Error) -> u8 {
     let is_for_good = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);

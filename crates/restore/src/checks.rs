@@ -46,7 +46,8 @@ pub(crate) async fn unlogged_tables(
     Ok(warnings)
 }
 
-/// Feeds the WAL around `stop_lsn` to `check`. `files` is the output of `pgbackrest repo-ls`.
+/// Passes the WAL records around `stop_lsn` to `check`, which looks for jumps of the server's clock. `files` is the
+/// output of `pgbackrest repo-ls`.
 pub(crate) async fn read_wal(
     target: &Target,
     files: &str,

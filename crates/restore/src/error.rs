@@ -1,4 +1,4 @@
-//! Why a server was not restored.
+//! The errors that can occur while restoring a server.
 
 use std::io;
 

@@ -20,8 +20,8 @@ use crate::target::Target;
 pub const SUPERUSER: &str = "ctl_agent";
 const POLL: Duration = Duration::from_millis(100);
 
-/// The settings for the replay. Only the folder's owner can reach the socket. Hot standby is off, so that limits such
-/// as `max_connections` need not be as high as on the original server.
+/// PostgreSQL's settings during the replay. Only the user who runs PostgreSQL can connect to its socket. Hot standby
+/// is off, so that limits such as `max_connections` need not be as high as on the original server.
 const SETTINGS: &str = "listen_addresses = ''\nport = 5432\nunix_socket_permissions = 0700\nhot_standby = off\n\
     archive_mode = off\nmax_locks_per_transaction = 512\nmax_logical_replication_workers = 0\n\
     lc_messages = 'C'\ntimezone = 'UTC'\n";
@@ -74,10 +74,9 @@ impl Target {
             end_lsn: end_lsn.unsigned_abs(),
             databases,
         };
-        // If replay created an unlogged sequence, the sequence is unreadable until crash recovery resets it from its
-        // init fork.
-        // So run a checkpoint to flush the init fork to disk. Then crash the server and start it again, to force
-        // crash recovery.
+        // An unlogged sequence that was created during replay is unreadable until crash recovery resets the sequence
+        // from its init fork. So run a checkpoint to flush the init fork to disk. Then crash the server and start it
+        // again, to force crash recovery.
         sqlx::raw_sql("CHECKPOINT").execute(&mut connection).await.map_err(failed)?;
         connection.close().await.map_err(failed)?;
         stop(server, Signal::QUIT).await?;

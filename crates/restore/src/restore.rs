@@ -111,15 +111,15 @@ impl Target {
         })
     }
 
-    /// Runs the command `restore`. While the base backup turns out to be damaged, runs the command again with the next
-    /// older one, and leaves that choice in `restore`. Returns a warning for each damaged base backup.
+    /// Runs pgBackRest with the arguments in `restore`. If a base backup is damaged, this method tries the next older
+    /// backup, and updates `restore` to select that backup. It returns a warning for each damaged backup.
     async fn restore_first_intact(
         &self,
         restore: &mut Vec<String>,
         info: &Info,
         time: Option<jiff::Timestamp>,
     ) -> Result<Vec<String>, Error> {
-        // pgBackRest's own choice is the first of these.
+        // List the usable base backups, newest first. Without `--set`, pgBackRest picks the newest of them.
         let usable =
             info.backup.iter().filter(|base| time.is_none_or(|time| base.timestamp.stop < time.as_second()));
         let labels: Vec<&str> = usable.rev().map(|base| base.label.as_str()).collect();

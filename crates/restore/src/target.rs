@@ -10,7 +10,8 @@ use tokio::process::Command;
 
 use crate::error::{Error, failed, summary};
 
-/// The longest folder path that, together with the socket's name, fits into a Unix socket address.
+/// The maximum length of the folder's path. PostgreSQL's socket is created in the folder, and the socket's path must
+/// fit into a Unix socket address.
 const OUT_BYTES_MAX: usize = 90;
 
 /// The new folder and its owner.

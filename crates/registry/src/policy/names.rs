@@ -46,8 +46,8 @@ pub fn warning(known: &[(&str, String)], kind: &str, id: &str) -> Option<String>
     Some(format!("{kind}::{id:?} matches nothing that exists now; {advice}"))
 }
 
-/// The distance between two names, or `None` if they differ by more than a typo. A short name has distance 0 from its
-/// full forms. For example, `sam` matches both `sso/sam-3f9a1c2e` and `token/sam`.
+/// The number of characters in which two names differ, or `None` if they differ by more than a typo. An abbreviated
+/// name counts as equal to the full name. For example, `sam` matches both `sso/sam-3f9a1c2e` and `token/sam`.
 fn distance(written: &str, name: &str) -> Option<usize> {
     let bare = name.split_once('/').map_or(name, |(_, bare)| bare);
     let stem = name.strip_prefix("sso/").and_then(|rest| rest.rsplit_once('-'));

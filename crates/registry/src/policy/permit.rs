@@ -151,7 +151,7 @@ impl<'a> RoleGrant<'a> {
         self.visibility.as_ref()
     }
 
-    /// The policy that hides this tenant.
+    /// The policy that hides this tenant from the caller, if any.
     pub fn hiding(&self, tenant: &TenantId) -> Option<Arc<str>> {
         self.visibility()?.hiding_id(tenant)
     }
@@ -196,8 +196,8 @@ impl<'a> RoleGrant<'a> {
 
     fn in_scope(&self, tenant: Option<&TenantId>) -> bool {
         let Principal { role, scope, .. } = self.principal;
-        // Some roles lack the permission for `self.action`, but may request it from an admin. A caller with such a
-        // role may make the request for any tenant that it can read. For that caller, check `ReadTenant` instead.
+        // Some roles may perform `self.action` only with an admin's approval. Such a caller may ask for approval for
+        // any tenant that the caller can read, so check `ReadTenant` instead.
         let action = if role::may_request(*role, self.action) { Action::ReadTenant } else { self.action };
         role::decide(*role, scope, action, tenant) == Decision::Permit
     }

@@ -79,7 +79,8 @@ pub async fn propose(
     say(node, permit, intent.into(), timeout, None).await
 }
 
-/// Like `propose`, for removing a node while the caller holds the `RemovalPermit`.
+/// Like `propose`, for a command that removes a node. `removal_permit` is the lock that allows only one removal at a
+/// time.
 pub async fn propose_with_permit(
     node: &NodeContext,
     permit: Permit,

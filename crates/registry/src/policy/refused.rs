@@ -21,7 +21,7 @@ use crate::node::context::NodeContext;
 const WINDOW: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// At most this many kinds of refusal are recorded individually for one caller in a window. All unauthenticated
-/// callers count as a single caller, so that their refusals cannot crowd out the refusals of principals.
+/// callers count as a single caller, so that their refusals cannot crowd out the refusals of authenticated callers.
 const KINDS_PER_CALLER_MAX: usize = 10;
 const KINDS_MAX: usize = 100;
 const WHY_CHARS_MAX: usize = 300;
@@ -53,8 +53,8 @@ impl Kind {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. If it is the first of its kind, starts a window and returns the kind. Returns `None` for a
-    /// repeat.
+    /// Counts a refusal. If the refusal is the first of its kind, this method starts a window and returns the kind. It
+    /// returns `None` for a repeat.
     fn count(&self, mut kind: Kind) -> Option<Kind> {
         let mut open = self.0.lock();
         if !open.contains_key(&kind) {

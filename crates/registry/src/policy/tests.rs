@@ -42,8 +42,8 @@ pub(crate) fn may_call(role: Role, rpc: Rpc) -> bool {
 #[test]
 fn each_kind_of_change_is_an_action_of_its_own() {
     let mut seen = BTreeSet::new();
-    // These RPCs have no action of their own. Each is equivalent to creating a join token, revoking a principal or
-    // reading rows, and uses the same action.
+    // Each of these RPCs shares the action of an equivalent RPC: creating a join token, revoking a principal or
+    // reading rows.
     let shared = [
         Rpc::IdentityRevokeApiToken,
         Rpc::IdentityCreateEnrollmentToken,
@@ -219,7 +219,7 @@ fn the_leader_requires_the_actor_to_be_the_authenticated_caller() {
 }
 
 #[test]
-fn controller_bootstrap_and_join_actors_propose_only_their_own_commands() {
+fn actors_that_are_not_principals_cannot_propose_a_principals_commands() {
     let state = state();
     let joiner = for_joiner(&state, &Caller::new(None, None, "10.0.0.9:1".parse().unwrap()));
     for actor in [Actor::Pilot, Actor::Founder, Actor::Joiner] {

@@ -40,8 +40,8 @@ pub(super) fn check<'a>(
     {
         return Err(Denied::by_policy(&policy, name));
     }
-    // A policy against reading a password does not hide the tenant. Instead, the read fails with an error that names
-    // the policy.
+    // A policy that forbids reading a tenant's password does not hide the tenant. Instead, the read fails with an
+    // error that names the policy.
     let own = (is_read && action != Action::ReadCredential).then_some(name);
     let basic = seeing(principal.role);
     let actions = [Some(basic), own.filter(|own| *own != basic)];
@@ -54,7 +54,8 @@ pub(super) fn check<'a>(
     }))
 }
 
-/// A caller with this role sees a tenant only if policies allow the returned action on that tenant.
+/// Returns the action that decides which tenants this role can see. A tenant is visible only if policies allow this
+/// action on the tenant.
 pub fn seeing(role: Role) -> &'static str {
     match role {
         Role::Service => Action::ResolveTenant.as_str(),

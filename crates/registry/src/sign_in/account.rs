@@ -19,7 +19,7 @@ pub struct Account {
     pub profile: Profile,
     /// The person's role, or the reason why they have none.
     pub role: Result<Role, String>,
-    /// See the field of this name in `ProviderSession`.
+    /// Whether the provider's user info listed the person's groups.
     pub groups_in_user_info: bool,
 }
 
@@ -63,8 +63,8 @@ impl Account {
 
     /// Builds the account from user info. This is used when a session is rechecked and the provider sends no ID token.
     ///
-    /// Some providers list groups only in ID tokens, so the person may have groups even if the user info lists none.
-    /// This function returns an error if the role cannot be determined for that reason.
+    /// Some providers list groups only in ID tokens, so the person may have groups even if the user info lists no
+    /// groups. This function returns an error if such unlisted groups could decide the role.
     pub(super) fn of_user_info(
         sso: &Sso,
         claims: &Value,
@@ -88,7 +88,7 @@ impl Account {
         };
         let user_name = first(&[text(&sso.name_claim), text("email")]);
         let full_name = format!("{} {}", text("given_name"), text("family_name"));
-        // Entra ID often sends the address only as the user name.
+        // Entra ID often omits the `email` claim, and sends the e-mail address as the user name.
         let emails = [text("email"), &user_name].map(|email| first(&[&email.to_lowercase()]));
         let profile = Profile {
             display_name: first(&[text("name"), &full_name, text(&sso.name_claim)]),

@@ -41,8 +41,8 @@ pub(super) fn verify(
     }
 }
 
-/// Verifies a logout token that was issued to either of Reeve's two OAuth clients. The token needs no expiry time: it
-/// ends only sessions that began before it was issued, so replaying it does no harm.
+/// Verifies a logout token that was issued to either of Reeve's two OAuth clients. The token needs no expiry time,
+/// because a replay does no harm. A logout token ends only sessions that began before the token was issued.
 pub(super) fn verify_logout(token: &str, keys: &Value, sso: &Sso) -> Result<Logout, Error> {
     let invalid = |why: &str| Error::Refused(format!("the logout token {why}"));
     let mut clients = vec![sso.client_id.as_str(), &sso.cli_client_id];

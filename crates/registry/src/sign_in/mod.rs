@@ -36,7 +36,8 @@ pub enum Error {
     /// The provider cannot be reached, or does not work as configured.
     #[error("{0}")]
     Unavailable(String),
-    /// The provider rejected Reeve's own request. The text is the provider's, and may be shown to the person.
+    /// The provider rejected Reeve's own request. The text comes from the provider, and may be shown to the person who
+    /// is signing in.
     #[error("{0}")]
     Rejected(String),
     /// The provider did not confirm the person's identity, or Reeve cannot accept the provider's confirmation.

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_found_as_people_type_it() {
+    fn name_search_ignores_case_accents_and_word_order() {
         for (name, typed, expected) in [
             ("Đặng Thị Lan", "lan DANG", true),
             ("Lê, Lan", "Le\u{302}", true),

@@ -39,7 +39,7 @@ pub struct Provider<'a> {
 /// A person whom the provider has confirmed.
 pub struct Confirmed {
     pub account: Account,
-    /// `client`, `sid` and `issued_s` are described in `ProviderSession`.
+    /// A hash of the issuer and the OAuth client's id. See `ProviderSession` for `sid` and `issued_s`.
     pub client: Hash,
     pub sid: Option<Hash>,
     pub issued_s: u64,

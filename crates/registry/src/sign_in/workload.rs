@@ -20,7 +20,7 @@ use super::{Error, id_token, unavailable};
 /// then cause only one fetch.
 const KEYS_KEPT: Duration = Duration::from_secs(5);
 
-/// A shared fetch, which yields its result and the time when it finished.
+/// A request for an issuer's keys that several callers can await. It yields the result and the time when it finished.
 type Fetch = Shared<BoxFuture<'static, (Result<Value, Error>, Instant)>>;
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Returns the subject of a JWT that meets this enrollment token's rule.
+    /// Verifies a JWT against the `rule` of the enrollment token `id`, and returns the JWT's subject.
     pub async fn verify(&self, id: &TokenId, rule: &OidcRule, jwt: &str) -> Result<String, Error> {
         let refused = |why: &str| Error::Refused(format!("the {OIDC} token {why}"));
         if jwt.is_empty() {
@@ -60,7 +60,8 @@ impl Verifier {
     }
 }
 
-/// The rule's JWKS document, if it has a key that can be used.
+/// Returns the JWKS document that the rule contains, or else fetches the document from the issuer. Fails if the
+/// document has a secret key or has no usable signing key.
 pub async fn keys(rule: &OidcRule) -> Result<Value, Error> {
     let keys: Value = if rule.jwks.is_empty() {
         let client_for = |url: &Url, timeout| http_client::builder_with_pem(url, &rule.ca_pem, timeout);

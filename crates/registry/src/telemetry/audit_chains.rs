@@ -1,4 +1,5 @@
-//! Verifies this node's audit chains in the background, as an auditor would verify an export.
+//! Verifies this node's audit log in the background, as an auditor would verify an export. The log is split into
+//! shards, and the records of each shard form a hash chain. A chain's head identifies its last record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::archive::{Archive, ArchiveError, Change};
 /// The delay before the first check, so that it does not slow the node's startup.
 const FIRST: Duration = Duration::from_secs(60);
 const EVERY: Duration = Duration::from_secs(12 * 3600);
-/// The pause after a check that could not read the archive, for example during a backfill.
+/// The pause after a check that could not read the archive of audit records, for example during a backfill.
 const AGAIN: Duration = Duration::from_secs(300);
 /// The number of revisions that are read at once. Reading one chunk takes about a millisecond. With a pause of `REST`
 /// between chunks, a million revisions take two minutes.
@@ -112,7 +113,8 @@ impl ChainVerifier {
         Ok(())
     }
 
-    /// Checks that each chain ends at its head, and that every chain has a head.
+    /// Checks that each chain ends at the record that `heads` lists for it. A chain that is missing from `heads` is
+    /// broken.
     fn finish(mut self, heads: &Heads) -> Result<(), ChainBreak> {
         for (shard, head) in heads {
             let read = self.shards.remove(&**shard);

@@ -1,5 +1,5 @@
-//! The audit stores are verified on a schedule, and these metrics report the results. The results are in the
-//! replicated State, so every node exports the metrics.
+//! Metrics for the audit stores, which hold copies of the audit log. The stores are verified on a schedule. The
+//! results are in the replicated State, so every node exports these metrics.
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

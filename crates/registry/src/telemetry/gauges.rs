@@ -27,7 +27,7 @@ use reeve_consensus::threads;
 use reeve_consensus::{NodeRole, RaftStatus};
 
 const EVERY: Duration = Duration::from_secs(1);
-/// The backup gauges read every tenant, so they are updated only at every tenth tick.
+/// Updating the backup gauges requires reading every tenant, so they are updated only at every tenth tick.
 const BACKUP_TICKS: u64 = 10;
 const TENANT_STATES: [&str; 5] = ["provisioning", "active", "suspended", "deleting", "failed"];
 const AGENT_STATES: [&str; 4] = ["joining", "ready", "down", "unknown"];
@@ -103,8 +103,8 @@ struct LastSample {
 impl LastSample {
     fn group(&mut self, ctx: &NodeContext, status: &RaftStatus, now: Stamp) {
         let (metrics, me) = (&ctx.metrics, ctx.node_id.0);
-        // After a leader fails, `status.leader` still names it until this node learns of a new leader. So
-        // `raft_has_leader` also requires recent contact with a quorum.
+        // `status.leader` keeps naming a failed leader until this node learns of a new leader. `raft_has_leader`
+        // therefore also requires recent contact with a quorum.
         let has_recent_contact = ctx.consensus.staleness().is_some_and(|age| age <= STALENESS_MAX);
         let leads = status.leader == Some(me);
         metrics.raft_has_leader.set(i64::from(status.leader.is_some() && has_recent_contact));
@@ -285,7 +285,7 @@ fn findings(state: &State) -> Rows<3> {
     rows
 }
 
-/// A row of zero for each region and state, so that a count that drops to zero is still exported.
+/// Returns a row with the value 0 for each region and state, so that a count of zero is exported too.
 fn by_region(state: &State, labels: &[&'static str]) -> Rows<2> {
     let regions = state.regions.keys();
     let rows =

@@ -25,7 +25,7 @@ mod tests {
     /// Without the filter, the `raft_log` crate would print a line for every flush once the Raft log spans more than
     /// one file.
     #[test]
-    fn the_default_filter_hides_the_raft_log_crates_info_lines() {
+    fn the_default_filter_hides_info_lines_from_the_raft_log_crate() {
         let filter = EnvFilter::builder().parse(Logs::default().filter).unwrap();
         let lines = tracing_subscriber::fmt().with_env_filter(filter).finish();
         tracing::subscriber::with_default(lines, || {

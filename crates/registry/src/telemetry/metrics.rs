@@ -475,8 +475,8 @@ impl Metrics {
     }
 }
 
-/// Registers a counter with one label, and creates every series at zero. Otherwise Prometheus would miss the first
-/// increase of each series.
+/// Registers a counter with one label, and creates every series at zero. If a series first appeared with the value 1,
+/// Prometheus would miss that first increase.
 pub(super) fn each(
     to: &mut Registry,
     name: &str,

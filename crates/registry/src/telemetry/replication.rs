@@ -27,6 +27,7 @@ pub struct ReplicationMetrics {
     pub(super) lag_bytes: GaugeTable<2>,
     pub(super) slot_lost: GaugeTable<2>,
     pub(super) restart_pending: GaugeTable<1>,
+    /// Set for a group whose primary came back with older data, for example from a disk snapshot.
     pub(super) reverted: GaugeTable<1>,
     failovers: Family<SingleLabel, Counter>,
 }

@@ -90,7 +90,7 @@ fn runbooks_name_metrics_and_verbs_that_exist() {
         for command in page.lines().filter_map(|line| line.strip_prefix("reeve ")) {
             let mut words = command.split_whitespace();
             let (noun, verb) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-            // `resolve` is a verb without a noun.
+            // Most commands have the form `reeve NOUN VERB`, but `reeve resolve` has no subcommand.
             let known = [format!("## reeve {noun} {verb}"), format!("## reeve {noun}\n")];
             assert!(
                 known.iter().any(|known| verbs.contains(known)),

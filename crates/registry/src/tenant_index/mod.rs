@@ -136,7 +136,7 @@ impl SortOrder {
         }
     }
 
-    /// Sorts the entries, and keeps those that follow the sort key `after`.
+    /// Sorts the entries, and keeps only the entries whose sort key comes later than `after`.
     fn sort(self, entries: Vec<IndexedTenant>, after: Option<&String>) -> Vec<IndexedTenant> {
         let compare = |one: &String, other: &String| match self {
             SortOrder::Newest => other.cmp(one),

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_for_one_of_many_similar_texts_reads_few_of_them() {
+    fn a_search_among_many_similar_texts_yields_few_candidates() {
         let mut index = Trigrams::default();
         for number in 0..10_000 {
             index.insert(number, format!("clinic-{number}\nclinic-{number}.example"));

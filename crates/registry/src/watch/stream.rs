@@ -22,7 +22,7 @@ const TAKE_MAX: usize = 256;
 pub enum WatchItem {
     /// The next change.
     Batch(Arc<Batch>),
-    /// The stream has ended, because the consumer was too slow or a snapshot replaced changes that it had not seen.
+    /// The stream has ended. Either the consumer was too slow, or a Raft snapshot replaced changes that were not sent.
     /// Nothing after `resume_after` was delivered.
     Lagged { resume_after: Revision },
 }

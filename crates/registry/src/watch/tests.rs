@@ -1,4 +1,5 @@
-//! Tests of resuming, lagging, compaction and shared encoding.
+//! Tests of watch streams: resuming, lagging, compaction and shared encoding. The window is the buffer of recent
+//! revisions from which streams read.
 
 use reeve_domain::{Event, Revision};
 
@@ -87,7 +88,7 @@ async fn a_replayed_revision_is_not_delivered_twice() {
 }
 
 #[tokio::test]
-async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
+async fn a_recent_change_is_encoded_only_once_for_each_network() {
     let hub = WatchHub::default();
     let mut stream = hub.watch(Revision(0)).unwrap();
     fill(&hub, 1..=1);
@@ -99,7 +100,7 @@ async fn a_change_is_encoded_once_for_each_network_while_it_is_new() {
     assert_eq!(batch.wire("vpn", || None), None);
     assert_eq!(batch.wire("vpn", || unreachable!("encoded again")), None);
 
-    // Once no up-to-date watcher can need the batch, its encoding is no longer cached.
+    // After `QUEUE_MAX` newer revisions, the batch's encoding is no longer cached.
     fill(&hub, 2..=(QUEUE_MAX as u64 + 1));
     let mut encoded = 0;
     for _ in 0..2 {

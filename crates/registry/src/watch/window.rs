@@ -1,5 +1,5 @@
-//! The window holds the most recent revisions, in order. Watchers that may see every tenant share the encoded form of
-//! each revision.
+//! The window, a buffer of the most recent revisions from which watch streams read. Each revision is encoded once for
+//! all watchers that may see every tenant.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

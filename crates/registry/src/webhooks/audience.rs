@@ -26,7 +26,7 @@ pub fn pending(state: &State, hook: &Webhook, progress: &Progress) -> u64 {
     count as u64
 }
 
-/// A webhook's view of one State.
+/// Decides, based on one State, which events a webhook may receive.
 pub(super) struct Audience<'a> {
     state: &'a State,
     hook: &'a Webhook,
@@ -35,7 +35,7 @@ pub(super) struct Audience<'a> {
 }
 
 impl<'a> Audience<'a> {
-    /// Fails if the creator's access has ended.
+    /// Fails if the webhook's creator no longer has access.
     pub fn of(state: &'a State, hook: &'a Webhook) -> Result<Audience<'a>, String> {
         let creator = hook.principal(state, controllers::now(state))?;
         let subject = || Subject {
@@ -64,8 +64,8 @@ impl<'a> Audience<'a> {
 
     /// Whether the webhook's creator may see this approval. The rule is the same as for listing approvals.
     ///
-    /// If the approval is no longer in the State, its tenants are unknown. The creator then needs the `ReadAccess`
-    /// permission, and must not be subject to any policy that can hide tenants.
+    /// If the approval is no longer in the State, there is no way to tell which tenants it concerned. The creator then
+    /// needs the `ReadAccess` permission, and must not be subject to any policy that can hide tenants.
     fn sees_approval(&self, id: &ApprovalId) -> bool {
         let allows = |action| role::allows(self.creator.role, action);
         let Ok(known) = approval::get(self.state, id) else {

@@ -43,7 +43,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct WebhookTracker(Arc<Mutex<BTreeMap<Name, Report>>>);
 
 impl WebhookTracker {
-    /// The newest progress that this node knows.
+    /// The webhook's progress from this node's memory if that is still valid, or else the committed progress.
     pub fn progress(&self, hook: &Webhook) -> Progress {
         let all = self.0.lock();
         let is_current =
@@ -136,7 +136,7 @@ impl Worker {
         }
         self.replays = hook.replays;
         if self.spec != hook.spec {
-            // An edit may have removed the cause of a failure, so reset the backoff.
+            // The webhook's settings changed. That may have fixed a delivery failure, so reset the backoff.
             (self.spec, self.sender) = (hook.spec.clone(), None);
             self.delivery = Delivery::new(std::mem::take(&mut self.delivery.progress));
         }

@@ -36,7 +36,8 @@ struct CloudEvent<'a> {
 }
 
 impl<'a> CloudEvent<'a> {
-    /// The event's id is unique, because a revision is never used twice, even after a restore of the registry.
+    /// The event's id is built from `revision` and `position`. The id is unique, because a revision is never used
+    /// twice, even after a restore of the registry.
     fn new(
         state: &State,
         name: &str,

@@ -16,7 +16,7 @@ pub const HASURA_TABLE: (&str, &str) = ("hdb_catalog", "hdb_version");
 const NAMED_MAX: usize = 3;
 const KEY_CHARS_MAX: usize = 60;
 
-/// Why a history does not fit the channel.
+/// Why the rows of a history table cannot be matched to the channel's migrations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
     /// Several files were squashed into a baseline, and the baseline reuses the name of one of those files. A history
@@ -143,8 +143,8 @@ pub fn versions(
     read(layout, rows, versions, baseline)
 }
 
-/// Replaces each row's key with the name of the matching file, since Drizzle's rows hold only a time and a hash. A
-/// match on either value is enough, because a rebase changes a file's time, and an edit changes a file's hash.
+/// Replaces each row's key with the name of the matching file. Drizzle's rows hold no name, only a time and a hash. A
+/// match on either value is enough, because a Git rebase can change a file's time, and an edit changes its hash.
 fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>) -> Vec<Row> {
     let describe =
         |file: &'a Migration| (&file.name, history::key(Layout::Drizzle, file), history::drizzle_hash(file));
@@ -154,8 +154,8 @@ fn by_drizzle_names<'a>(rows: &[Row], files: impl Iterator<Item = &'a Migration>
     let rows: Vec<&Row> = rows.iter().filter(|row| seen.insert((&row.key, &row.checksum))).collect();
     let mut names: Vec<Option<&String>> = vec![None; rows.len()];
     let mut taken = BTreeSet::new();
-    // In the third pass, a file may match a second row, because Drizzle runs and records a file again if the file is
-    // given a later time.
+    // Match rows to files in four passes, strictest first. In the third pass, a file may match a second row, because
+    // Drizzle runs and records a file again if the file is given a later time.
     for (by_time, by_hash, again) in
         [(true, true, false), (false, true, false), (false, true, true), (true, false, false)]
     {
@@ -301,7 +301,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The versions that have a row of their own, or are covered by a row for the channel's baseline.
+    /// The versions that have their own history row. If the channel's baseline file has a row, the versions that were
+    /// squashed into that file are included too.
     fn named(&self, rows: &[&Row]) -> Result<BTreeSet<u32>, Mismatch> {
         let numbers = self.numbers();
         let with_state = |state: &str| -> BTreeSet<u32> {
@@ -335,8 +336,9 @@ impl Reader<'_> {
         Ok(applied)
     }
 
-    /// The versions that a baseline row covers, which are all versions up to the row's own version. Flyway writes
-    /// baseline rows. Atlas's first row and golang-migrate's only row also count as baseline rows.
+    /// The versions that a baseline row marks as applied: all versions up to the row's own version. Flyway writes such
+    /// rows explicitly. The first row in Atlas's table and the single row in golang-migrate's table also count as
+    /// baseline rows.
     fn below_baseline_rows(&self, rows: &[&Row]) -> Result<Vec<u32>, Mismatch> {
         let marks = rows.iter().filter(|row| row.state == "baseline");
         let Some(mark) = marks.map(|row| &row.key).max_by_key(|key| number(key)) else {
@@ -344,8 +346,9 @@ impl Reader<'_> {
         };
         let mut known = self.keys.iter().chain(self.baseline.iter().map(|(key, _)| key));
         let is_known = match self.layout {
-            // The row may refer to an old checkpoint that a later checkpoint has replaced. The channel does not list
-            // such a checkpoint, so accept any key between the channel's first and last keys.
+            // A checkpoint is Atlas's kind of baseline file. The row may refer to an old checkpoint that a later
+            // checkpoint has replaced. The channel does not list the old checkpoint, so accept any key between the
+            // channel's first and last keys.
             Layout::Atlas => known.any(|key| key >= mark) && self.keys.first() <= Some(mark),
             Layout::Flyway => known.any(|key| number(key) >= number(mark)),
             _ => known.any(|key| key == mark),
@@ -365,8 +368,9 @@ impl Reader<'_> {
                     names([key])
                 )));
             }
-            // If the baseline's own file ran, count only the versions that were squashed into it. A lower version that
-            // was added to the folder after the squash is not part of the baseline's file.
+            // If Flyway ran the baseline file, count only the versions that were squashed into that file. The folder
+            // may also have a lower version that was added after the squash, and the baseline file does not contain
+            // that version.
             let ran_file = |row: &&Row| {
                 row.key == *key
                     && namesakes::flyway_script(row)

@@ -3,8 +3,8 @@
 use crate::Script;
 use crate::lexer::{Class, Lexer, Token};
 
-/// String literals can contain SQL, and they can be nested, as with an `EXECUTE` inside a `DO`. This is the maximum
-/// depth to which they are searched.
+/// How many levels of nested string literals are searched for SQL. For example, an `EXECUTE` inside a `DO` has two
+/// levels.
 const DEPTH_MAX: usize = 4;
 /// If one of these words follows `ALTER TABLE ... DROP`, no data is lost.
 const HARMLESS_DROPS: [&str; 5] = ["constraint", "default", "expression", "identity", "not"];

@@ -1,4 +1,4 @@
-//! The error for a folder or a file that is refused.
+//! The error that explains why a migration folder or file is invalid.
 
 use std::fmt;
 

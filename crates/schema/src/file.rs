@@ -11,8 +11,8 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 pub struct File {
     /// The path relative to the folder, with `/` as the separator.
     pub path: String,
-    /// The content as on disk. Settings that the tool keeps elsewhere, such as in a Flyway `.sql.conf` file, are
-    /// appended as comment lines.
+    /// The file's content. Some migration tools keep a file's settings elsewhere, such as in a Flyway `.sql.conf`
+    /// file. Reeve appends those settings as comment lines.
     pub bytes: Vec<u8>,
 }
 
@@ -51,7 +51,7 @@ impl File {
         })
     }
 
-    /// The bytes as they were on disk.
+    /// The bytes as they were on disk, without the comment lines that Reeve appended.
     pub fn as_written(&self) -> &[u8] {
         notes::detach(self).1
     }

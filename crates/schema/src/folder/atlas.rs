@@ -1,5 +1,5 @@
 //! Reads an Atlas folder and checks its files against `atlas.sum`. The files run in name order, starting at the last
-//! checkpoint.
+//! checkpoint. A checkpoint is a file that replaces all earlier files.
 
 use sha2::{Digest, Sha256};
 

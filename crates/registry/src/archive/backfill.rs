@@ -1,5 +1,6 @@
-//! Fills gaps in this node's archive by fetching the missing revisions from peers. A gap appears, for example, when
-//! the node installs a snapshot or quarantines a damaged archive.
+//! Fills gaps in this node's archive, which stores the history of changes by revision. The missing revisions are
+//! fetched from peers. A gap appears, for example, when the node installs a Raft snapshot or quarantines a damaged
+//! archive.
 
 use std::time::Duration;
 

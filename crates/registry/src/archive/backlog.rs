@@ -1,4 +1,5 @@
-//! Tracks the writes to the archive whose entries in the audit index are still only in memory.
+//! A write to the archive adds entries to the audit index, and these entries are buffered in memory. This module
+//! tracks the writes whose index entries are not on disk yet.
 //!
 //! The archive does not mark these writes durable until their index entries are on disk. After a crash, the writes are
 //! replayed from the Raft log or fetched from a peer.
@@ -8,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use super::coverage::Coverage;
 
-/// How long the index entries of an audit shard are kept in memory before they are written. If a crash loses the
-/// entries, the affected changes are replayed, and are appended to the block file a second time.
+/// How long the index entries of an audit shard stay in memory before they are written to disk. If the node crashes in
+/// that time, it replays the affected changes and appends them to the block file a second time.
 pub(super) const GATHERING: Duration = Duration::from_secs(2);
 /// The maximum number of index entries in memory. An entry takes about 50 bytes, or 300 if its shard has no other
 /// pending entry.
@@ -19,12 +20,12 @@ const RECORDS_MAX: usize = 32_768;
 pub(super) struct PendingWrite {
     pub at: Instant,
     pub records: usize,
-    /// The shards that got their first pending entry from this write. A shard that already had pending entries is
-    /// omitted, because an earlier `PendingWrite` lists it. Storing that earlier write stores all of the shard's
-    /// entries, including the later ones.
+    /// The shards that had no pending entries before this write. Any other shard is already listed in an earlier
+    /// `PendingWrite`. When that earlier write is flushed, all of the shard's pending entries go to disk, including
+    /// the entries from this write.
     pub shards: Vec<String>,
-    /// The revisions that the archive holds after this write. This coverage is stored only after the entries of
-    /// `shards` are written.
+    /// The revisions that the archive holds after this write. This value is saved to disk only after the index entries
+    /// of `shards` are on disk.
     pub known: Coverage,
 }
 

@@ -30,8 +30,8 @@ impl Extent {
         [&self.offset.to_be_bytes()[..], &self.len.to_be_bytes()].concat()
     }
 
-    /// Parses a value from sled, which is either an extent or a block that is stored inline. Returns `None` for an
-    /// inline block, which is always longer than the 12 bytes of an extent.
+    /// Parses a sled value as an extent. Returns `None` if the value is a block that is stored directly in sled. The
+    /// length distinguishes the two: an extent has 12 bytes, and a block is always longer.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Extent> {
         let (offset, len) = bytes.split_first_chunk()?;
         Some(Extent { offset: u64::from_be_bytes(*offset), len: u32::from_be_bytes(len.try_into().ok()?) })
@@ -44,7 +44,7 @@ pub(super) struct BlockFile {
     file: File,
     end: AtomicU64,
     /// Set when a write or sync has failed with a disk error. All later appends then fail, because a later sync could
-    /// succeed although the data is not on disk.
+    /// report success even though the data never reached the disk.
     has_failed: AtomicBool,
 }
 

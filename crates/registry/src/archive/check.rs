@@ -1,4 +1,5 @@
-//! Verifies the archive: every block decrypts, every audit chain links up, and both indexes are complete.
+//! Verifies the archive. Every block must decrypt, every audit record must link to the previous record of its shard,
+//! and the indexes of audit records and of operations must be complete.
 //!
 //! The check is needed because sled can silently drop entries when a bit of its file flips.
 //!
@@ -90,8 +91,9 @@ impl Store {
         found.reading.bytes += bytes;
         let last = first + changes.len() as u64 - 1;
         for inside in self.keys_within(first + 1, last)? {
-            // Another block starts inside this block's range of revisions. That inner block was deleted when this
-            // block was written, but has reappeared. Delete it again, or lookups would find it instead of this block.
+            // An older block starts inside the current block's range of revisions. The older block was deleted when
+            // the current block replaced it, but has reappeared. Delete it again, or lookups would find the older
+            // block.
             let location = hex::encode(&inside);
             found.tell(format!("deleted block {location} has reappeared inside block {first}"));
             self.forget_block(&inside)?;

@@ -62,7 +62,7 @@ impl Coverage {
         }
     }
 
-    /// Marks a revision as present. Returns false if it already was.
+    /// Marks a revision as present. Returns false if the revision was already present.
     pub(super) fn take(&mut self, revision: u64) -> bool {
         if revision <= self.last && !self.gaps.holds(revision) {
             return false;

@@ -34,7 +34,7 @@ pub enum ArchiveError {
     /// The store panicked; it is being replaced.
     #[error("archive's store panicked and is being replaced: {0}")]
     Panicked(String),
-    /// The store has lost flushed data: its last revision is below the durable watermark.
+    /// The store has lost data. It ends at revision `found`, although the later revision `durable` had been flushed.
     #[error("archive ends at revision {found}, but revision {durable} had been flushed to disk")]
     Short { found: u64, durable: u64 },
     /// The archive has an obsolete layout.
@@ -46,8 +46,8 @@ pub enum ArchiveError {
     /// A value could not be encrypted or encoded.
     #[error("archive cannot encrypt a value: {0}")]
     Seal(String),
-    /// A lookup found nothing, but the first integrity check since startup has not finished. So the item may exist,
-    /// and this node may have lost its copy.
+    /// A lookup found nothing, but the result is not reliable. The first integrity check since startup has not
+    /// finished, so this node may have lost the item without noticing.
     #[error(
         "this node has not finished checking its archive since it started; try another node, or retry later"
     )]

@@ -4,8 +4,8 @@
 //! note ─► memory ─ write_down, one shard at a time ─► `pages`: (shard, sequence / 64) → up to 64 revisions
 //! find ◄─ memory, then `pages`, then `audit`: (shard, sequence) → revision, the format of older releases
 //! ```
-//! A tenant's records come in bursts: onboarding writes about nine within seconds. Collecting their entries in memory
-//! turns such a burst into one write to sled.
+//! A tenant's audit records come in bursts. For example, onboarding writes about nine records within seconds. The
+//! index buffers its entries in memory, so that a burst causes only one write to sled.
 //!
 //! The index is neither encrypted nor trusted: readers verify the shard and sequence of each record they find.
 

@@ -6,9 +6,8 @@ use std::path::Path;
 
 use super::block_file;
 
-/// sled's config file and snapshot files each end with a trailer that the checksum does not cover. These constants are
-/// the trailers' sizes. The config file's trailer is the checksum. A snapshot file's trailer is a length followed by
-/// the checksum.
+/// How many bytes at the end of a sled file are excluded from the file's checksum. The config file ends with the
+/// checksum. A snapshot file ends with a length and then the checksum.
 const CONF_END: usize = 4;
 const SNAP_END: usize = 12;
 

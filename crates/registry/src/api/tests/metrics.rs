@@ -1,4 +1,4 @@
-//! A node's activity shows in its metrics.
+//! Checks that a node's metrics reflect its activity.
 
 use std::time::Instant;
 

@@ -99,7 +99,7 @@ fn wanted(slug: &str) -> v1::CreateTenantRequest {
     }
 }
 
-/// A claim on a slug.
+/// Builds a `Claim` that identifies a tenant by its slug.
 fn slug(slug: &str) -> Option<v1::Claim> {
     Some(v1::Claim { kind: v1::claim::Kind::Slug as i32, key: slug.into() })
 }

@@ -35,7 +35,8 @@ async fn operations_are_listed_once_and_newest_first_despite_concurrent_changes(
         if token.is_empty() {
             break;
         }
-        // A new operation sorts before all remaining pages, and an updated one keeps its position.
+        // Create one operation and update another. The new operation sorts before all remaining pages, and the
+        // updated operation keeps its position.
         tenants.create_tenant(wanted(&format!("later-{number}"))).await.unwrap();
         let order = hand.order().await;
         hand.report(&order, v1::step_report::Outcome::Done, order.epoch).await;

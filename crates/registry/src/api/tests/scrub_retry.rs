@@ -1,4 +1,5 @@
-//! A scrub that could not finish is retried without waiting for the next day.
+//! A scrub is the daily integrity check of a node's stored data. If a scrub cannot finish, the node retries it without
+//! waiting for the next day.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -45,7 +46,7 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_for_the_next_day() {
+async fn an_archive_check_that_could_not_finish_is_retried_promptly() {
     let (world, folder) = (TestNode::founded().await, tempfile::tempdir().unwrap());
     let disk = Arc::new(FullDiskCipher::default());
     disk.has_capacity.store(true, Ordering::SeqCst);
@@ -59,7 +60,7 @@ async fn an_archive_that_could_not_be_checked_is_checked_again_without_waiting_f
     let before = disk.refused.load(Ordering::SeqCst);
     let stop = CancellationToken::new();
     let reading = tokio::spawn(scrub::run(node.clone(), Scrub::default(), stop.clone()));
-    // One check makes two attempts, so more than ten failures show that the check was repeated.
+    // A single check of the archive calls the cipher twice, so more than ten failures prove that the check was retried.
     let refused = || disk.refused.load(Ordering::SeqCst) - before;
     until("the failed check was not retried", || refused() > 10).await;
     let last = || node.metrics.data_scrub_last.get();

@@ -106,7 +106,7 @@ async fn session(channel: Channel) -> Result<Streaming<v1::SessionResponse>, Sta
     Ok(agent.session(ReceiverStream::new(requests)).await?.into_inner())
 }
 
-/// Opens two connections, and returns the error with which a connection limit rejects the second.
+/// Opens two connections. The second connection must exceed a limit. Returns the resulting error.
 async fn second_connection(first: Channel, second: Channel) -> Status {
     regions(first.clone()).await.unwrap();
     let refused = regions(second).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Slow or oversized request bodies affect only their own caller.
+//! Checks that a slow or oversized request body affects only the caller that sends it.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -30,7 +30,7 @@ pub(crate) const ENROLL: &str = "/reeve.v1.AccessService/Enroll";
 const HALF: usize = 600_000;
 const MOST: usize = 1 << 20;
 
-/// A call whose body is sent by hand.
+/// A gRPC call for which the test writes the raw bytes of the request body.
 pub(crate) struct RawCall {
     body: mpsc::Sender<Bytes>,
     ended: JoinHandle<Status>,

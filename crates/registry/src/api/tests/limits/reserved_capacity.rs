@@ -17,8 +17,8 @@ use crate::config::Limits;
 
 const MOST: usize = 1 << 20;
 
-/// A node that allows one call at a time. A slow request holds the only call permit, and uses up nearly all of
-/// `request_bytes_total`.
+/// Starts a node that allows one call at a time. Then sends an incomplete request, which holds the only call permit
+/// and uses up nearly all of `request_bytes_total`.
 async fn flooded() -> (TestNode, RawCall, Channel, FakeAgent) {
     let world = TestNode::with_limits(Limits {
         calls: 1,

@@ -61,8 +61,8 @@ async fn read(channel: Channel) -> Result<usize, Status> {
     Ok(answer.into_inner().items.len())
 }
 
-/// Two responses fit in a caller's share of bytes. Depending on the size of the share, the third response is rejected
-/// either before it is built or as soon as its size is known.
+/// The per-caller limit on unread bytes allows two responses. Depending on the exact limit, the node rejects the third
+/// call either before it builds the response or as soon as it knows the response's size.
 #[tokio::test]
 async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
     for share in [2 * ONE + 5_000, 2 * ONE + 25_000] {
@@ -88,7 +88,7 @@ async fn unread_responses_use_their_callers_share_until_read_or_dropped() {
     }
 }
 
-/// Unread small responses are limited by the number of call permits.
+/// The limit on concurrent calls also limits how many small responses a caller can leave unread.
 #[tokio::test]
 async fn a_small_response_holds_its_permit_until_it_is_read() {
     let limits = Limits { calls_per_principal: 2, ..Limits::default() };
@@ -160,7 +160,8 @@ async fn a_connection_with_an_unread_response_is_closed_and_others_keep_working(
     assert_eq!(read(reads).await.unwrap(), REQUESTS);
 }
 
-/// Asserts that the connection gets closed, by waiting for a watch on it to end.
+/// Asserts that the node closes the connection. To detect this, opens a watch on the same connection and waits for the
+/// watch to end.
 async fn is_closed<A>(stuck: &Channel, mut unread: Streaming<A>) {
     let mut beside = ResolverServiceClient::new(stuck.clone())
         .watch(v1::WatchRequest::default())

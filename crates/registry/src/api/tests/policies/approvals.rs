@@ -89,7 +89,8 @@ async fn the_approver_is_another_person_whom_the_policies_allow() {
     let hidden = forbid_on_prod("tenant.read").replace("principal", r#"principal == Person::"dan""#);
     fleet.apply("hidden", &hidden).await;
 
-    // Without the label, the tenant could be deleted without approval. So removing the label needs an approval too.
+    // The policy protects only tenants that are labeled as production. Changing that label would bypass the policy,
+    // so the change needs an approval too.
     let own = pending(relabel(&fleet.admin, "prod", labels("dev")).await);
     let refused = decide(&bob, &own, true).await.unwrap_err();
     assert!(refused.message().contains("the requester enrolled your identity"), "{refused:?}");
@@ -151,7 +152,7 @@ async fn token_caller(fleet: &Fleet, name: &str) -> impl AsyncFn() -> Result<(),
 }
 
 #[tokio::test]
-async fn an_approval_does_not_pass_to_a_later_token_of_the_same_name() {
+async fn a_new_token_cannot_use_the_approval_of_a_revoked_token_with_the_same_name() {
     let fleet = Fleet::start().await;
     let cam = fleet.person(v1::Role::Operator, "cam").await;
     fleet.apply("two", &needs_approval("tenant.suspend")).await;

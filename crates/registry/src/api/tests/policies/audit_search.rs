@@ -1,4 +1,4 @@
-//! Tests of storing members' audit segments, and of searching them.
+//! Tests of storing and searching audit segments. A segment is a signed batch of audit records from a group member.
 
 use std::fs;
 use std::path::PathBuf;
@@ -108,7 +108,8 @@ async fn search(
     }
 }
 
-/// The tables that a search finds. A `?` marks a table whose audit record is not stored yet.
+/// Returns the names of the tables in a search's events, and the `not_searched` notes. A `?` after a name means that
+/// the audit record is not stored yet.
 async fn tables(who: &Channel, request: v1::ListAuditEventsRequest) -> (String, String) {
     let (events, missing) = search(who, request).await.unwrap();
     let table =
@@ -158,8 +159,8 @@ async fn segments_are_acknowledged_only_when_stored_and_a_new_leader_does_not_st
     assert!(known.breaks[&name].detail.starts_with("segments 7 to 8 "), "{known:?}");
     assert_eq!((known.members[&name].entry, known.members[&name].sequence), (7, 9));
 
-    // First the agent's folder is restored from a copy, so the agent repeats a sequence number. Then the folder is
-    // lost, so the agent starts a new chain.
+    // Simulate two failures. If an agent's folder is restored from an old copy, the agent repeats a sequence number.
+    // If the folder is lost, the agent starts a new chain.
     for (sequence, chain_id, expected) in [(8, "a", "does not follow"), (0, "b", "new chain")] {
         (member.head.sequence, member.head.chain_id) = (sequence, chain_id.repeat(32));
         store(&successor, "vn-1", &[member.seal("prod", "other", 0)]).await;
@@ -212,7 +213,7 @@ async fn forged_altered_and_hidden_records_are_not_shown() {
     assert!(seen.len() > 1 && seen.iter().all(|event| event.tenant == "dev"), "{seen:?}");
     assert_eq!(reason(&search(&bob, drops("prod")).await.unwrap_err()), "TENANT_NOT_FOUND");
 
-    // Edit one of prod's objects, and copy one of dev's objects into prod's folder.
+    // Tamper with the store: copy a file of tenant `dev` into the folder of tenant `prod`, and edit a file of `prod`.
     let objects = files(folder.path().join("audit/postgres"));
     let of = |slug| objects.iter().rfind(|path| path.parent().unwrap().ends_with(fleet.id_of(slug))).unwrap();
     fs::copy(of("dev"), of("prod").with_file_name(of("dev").file_name().unwrap())).unwrap();

@@ -6,7 +6,7 @@ use reeve_proto::{Rpc, codec::Protobuf};
 
 use super::*;
 
-/// Makes a call with the fields of a JSON object. Sets a new `request_id` if the request has that field.
+/// Builds a request from a JSON object and sends it. Sets a new `request_id` if the request has that field.
 pub(in crate::api::tests) async fn call(
     who: &Channel,
     rpc: Rpc,

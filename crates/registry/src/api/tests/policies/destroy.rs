@@ -91,7 +91,8 @@ async fn every_call_that_can_lose_data_needs_approval() {
     assert_eq!(reason(&start("two\nlines").await.unwrap_err()), "BAD_FIELD");
     let stale = pending(start("dọn dẹp").await);
     decide(admin, &stale, true).await.unwrap();
-    // After this push the request's summary is the same, but the files are no longer the approved ones.
+    // Push another migration. The summary of the rollout request stays the same, but the migration files differ from
+    // the approved files, so the rollout needs a new approval.
     texts.push("SELECT 1");
     push(admin, &texts).await.unwrap();
     let approval = pending(start("dọn dẹp").await);

@@ -20,8 +20,8 @@ pub(super) fn text(name: &str) -> &'static str {
 async fn each_example_decides_as_described() {
     let fleet = Fleet::start().await;
     fleet.person(v1::Role::Admin, "vera").await;
-    // The columns are: policy, action, tenant, a fact about the caller, and expected decision. The fact is a group,
-    // an IP address, or the age of the sign-in in seconds.
+    // The columns are: policy, action, tenant, a fact about the caller, and expected decision. The fact is the
+    // caller's user group, IP address, or seconds since sign-in.
     let cases = [
         ("production", "tenant.restore", "prod", "", ApprovalRequired),
         ("production", "tenant.export", "prod", "", ApprovalRequired),

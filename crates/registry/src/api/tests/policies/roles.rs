@@ -99,7 +99,7 @@ fn routes() -> Vec<Route> {
     routes
 }
 
-/// The fields of the RPC's sample that the OpenAPI operation requires.
+/// Builds a JSON body from the RPC's sample request. Keeps only the fields that the OpenAPI document requires.
 fn body_of(rpc: Rpc, operation: &Value) -> String {
     // This route requires no particular field, but the body must have at least one field.
     if rpc == Rpc::TenantUpdateTenant {

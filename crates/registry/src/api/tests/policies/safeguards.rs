@@ -62,8 +62,8 @@ async fn the_leader_checks_each_proposal_against_the_policies_again() {
     let caller = Caller::new(Some(spiffe), None, fleet.world.address);
     let tenant = TenantId::parse(&fleet.id_of("prod")).unwrap();
     let command = Command::SuspendTenant { tenant: tenant.clone(), etag: String::new() };
-    // Proposes the command as a lagging or faulty node would. A lagging node evaluates the policies of an old
-    // `state`. A faulty node evaluates no policies (`evaluates` is false).
+    // Proposes the command after checking it against the policies in `state`. Pass an old `state` to simulate a
+    // lagging node. Set `evaluates` to false to simulate a faulty node that skips the check.
     let propose = async |state: reeve_domain::State, evaluates: bool| {
         let mut permit = policy::decide(&state, &caller, Action::ChangeTenant, Some(&tenant)).unwrap();
         if evaluates {

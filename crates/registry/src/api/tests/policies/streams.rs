@@ -1,5 +1,5 @@
-//! Tests of the API for change streams. They check which callers may create a stream or receive its secrets, and which
-//! orders the agents receive.
+//! Tests of the API for change data capture (CDC) streams. They check which callers may create a stream or receive its
+//! secrets, and which stream configurations (`StreamOrder`) the agents receive.
 
 use reeve_proto::Rpc;
 use reeve_proto::v1::StreamState;

@@ -1,4 +1,4 @@
-//! A tenant that a policy hides appears in no list, stream or log.
+//! If a policy hides a tenant from a caller, the caller does not see that tenant in any list, stream or log.
 
 use reeve_domain::monitoring::alert::{Kind, RaisedAlert, ReportAlerts};
 use reeve_proto::Rpc;
@@ -19,7 +19,7 @@ fn hide_prod_from(principal: &str) -> String {
 }
 
 #[tokio::test]
-async fn lists_and_logs_leave_a_hidden_tenant_out() {
+async fn lists_and_logs_omit_a_hidden_tenant() {
     let fleet = Fleet::start().await;
     let (bob, prod) = (fleet.person(v1::Role::Admin, "bob").await, fleet.id_of("prod"));
     let follow = v1::TailRecordsRequest { shard: "prod".into(), follow: true, ..Default::default() };

@@ -35,7 +35,8 @@ async fn a_webhook_gets_no_event_of_a_tenant_that_is_hidden_from_its_creator() {
     }
     let hide = format!(r#"forbid (principal == Person::"bob", action, resource) when {{ {IS_PROD} }};"#);
     fleet.apply("hide", &hide).await;
-    // The next calls request an approval and reject it. Only admins may see these two events, and Bob is an operator.
+    // Produce two events that only admins may see: a request for approval, and its rejection. Bob is an operator, so
+    // his webhook must receive neither event.
     fleet
         .apply(
             "two",

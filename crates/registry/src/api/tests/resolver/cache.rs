@@ -1,4 +1,5 @@
-//! A resolution omits the CA if the caller already has it, and a cached resolution is never out of date.
+//! Tests of caching in the `Resolve` RPC. The response omits the CA certificate if the caller already has it. The node
+//! never returns an outdated response from its own cache.
 
 use reeve_domain::digest;
 use reeve_proto::v1::group_service_client::GroupServiceClient;
@@ -62,7 +63,7 @@ async fn a_cached_resolution_is_not_sent_to_an_unauthorized_caller() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_tenant_or_of_its_group_shows_in_the_next_answer() {
+async fn the_next_response_reflects_a_change_to_the_tenant_or_its_group() {
     let (world, _hand) = serving().await;
     let admin = || world.channel_as(ADMIN);
     let before = twice(admin()).await.unwrap();

@@ -1,4 +1,5 @@
-//! The registry writes an audit record before it returns a password. It reports a hidden tenant as not found.
+//! The registry writes an audit record before it returns a password. If the caller may not see a tenant, the registry
+//! reports the tenant as not found.
 
 use reeve_proto::error::Reason;
 use reeve_proto::v1::audit_service_client::AuditServiceClient;

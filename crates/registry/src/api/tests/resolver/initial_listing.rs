@@ -70,7 +70,7 @@ async fn a_queued_watcher_gets_bookmarks_and_a_stalled_one_loses_its_permit() {
     let mut idle = watch(world.narrow_channel_as(ADMIN)).await;
     assert!(matches!(next(&mut idle).await, Event::Initial(_)));
 
-    // The permit is taken, so this watcher waits and receives a bookmark.
+    // The first watcher holds the only permit, so the second watcher must wait. It receives bookmarks while it waits.
     let mut waiting = watch(world.channel_as(ADMIN)).await;
     let Event::Bookmark(bookmark) = next(&mut waiting).await else {
         panic!("the second watcher did not wait")

@@ -28,7 +28,8 @@ async fn resolve_outcomes(world: &TestNode, require_ready: bool) -> [&'static st
     [single.map_or_else(|status| reason(&status), |_| "resolved"), among]
 }
 
-/// Makes the agent report that the tenant's logins are rejected. Waits until State marks the tenant as not ready.
+/// Makes the agent report that PostgreSQL rejects the tenant's logins. Waits until the registry marks the tenant as
+/// not ready.
 async fn turned_away(world: &TestNode, hand: &mut FakeAgent, tenant: &str) {
     let not_ready = v1::NotReady {
         cause: v1::not_ready::Cause::TurnedAway.into(),
@@ -68,7 +69,7 @@ async fn both_calls_give_the_same_reason_and_not_serving_takes_precedence() {
     };
     let mut groups = GroupServiceClient::new(world.channel_as(ADMIN));
     groups.fence_group(fence).await.unwrap();
-    // The tenant is still not ready, but the error reports that it is not serving.
+    // The group is fenced, so the tenant is neither ready nor serving. `TENANT_NOT_SERVING` takes precedence.
     assert!(world.state().tenants.values().any(|tenant| tenant.unready.is_some()));
     assert_eq!(resolve_outcomes(&world, true).await, ["TENANT_NOT_SERVING"; 2]);
     let shown = resolve_outcomes(&world, false).await;

@@ -134,8 +134,9 @@ async fn a_watch_from_a_revision_ahead_of_this_node_fails_with_not_caught_up() {
     assert!(reeve_proto::error::info(&refused).retry_after.is_some());
 }
 
-/// Before a node delivers a change, it checks the watcher's rights against a State that includes the change. If the
-/// hub has the change before that State is published, the delivery must wait. Compare GHSA-xg4h-6gfc-h4m8.
+/// Before a node delivers a change, it checks the watcher's rights against a `State` that includes the change. The
+/// hub, which distributes changes to watchers, can receive a change before that `State` is published. The delivery
+/// must then wait. Compare GHSA-xg4h-6gfc-h4m8.
 #[tokio::test]
 async fn a_change_is_not_delivered_to_a_watcher_that_is_revoked_at_the_same_revision() {
     let world = TestNode::founded().await;

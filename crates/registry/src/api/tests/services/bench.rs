@@ -1,4 +1,4 @@
-//! The empty benchmark call is served only where it is enabled.
+//! A node serves the no-op benchmark RPC `Empty` only if the node's options enable it.
 
 use reeve_proto::v1::bench_service_client::BenchServiceClient;
 use tonic::Code;

@@ -1,4 +1,5 @@
-//! Tests of external groups, with fake agents: joining, handovers, and sending the provider's CA to clients.
+//! Tests of external groups, whose PostgreSQL server is run by a provider such as RDS. The tests use fake agents. They
+//! cover joining, handovers between agents, and sending the provider's CA to clients.
 
 use reeve_domain::digest;
 use reeve_domain::values::Name;
@@ -74,7 +75,7 @@ fn channel_of(node: &TestNode, agent: &str) -> Channel {
     node.channel_as(&format!("spiffe://hospital/agent/{agent}"))
 }
 
-/// Adds an agent to the external group rds, and waits until its facts are stored.
+/// Adds an agent to the external group `rds`, and waits until the registry has stored the agent's `MemberFacts`.
 pub(in crate::api::tests) async fn join_external(node: &TestNode, name: &str) -> FakeAgent {
     let token = token(node, invitation(name, "rds", true)).await;
     join(node, &token, "127.0.0.1", true).await.unwrap();
@@ -244,7 +245,7 @@ async fn list(node: &TestNode, external_ca_once: bool) -> (Streaming<v1::WatchRe
 }
 
 #[tokio::test]
-async fn clients_get_the_providers_ca_and_no_message_repeats_it_too_often() {
+async fn clients_get_the_providers_ca_with_a_limited_number_of_copies_per_message() {
     const TENANTS: usize = 12;
     let node = TestNode::founded().await;
     let mut agent = join_external(&node, "rds-1").await;

@@ -12,7 +12,7 @@ use crate::api::{Options, routes};
 use crate::config::{Rate, Rates};
 use crate::policy::{self, Caller, SignIn};
 
-/// Calls a node as its web listener does.
+/// A client that calls a node through the web listener's gateway.
 pub(in crate::api::tests) struct Web(Gateway);
 
 impl Web {
@@ -247,8 +247,8 @@ async fn an_admins_token_or_session_cannot_be_used_to_gain_permanent_access() {
     let link = service.create_sign_in_link(v1::CreateSignInLinkRequest::default()).await;
     assert_eq!(outcome(link), "PERMISSION_DENIED");
 
-    // These certificates name an SSO user and an API token, and the CA signed them. They are still refused, because
-    // they belong to no session.
+    // The cluster's CA signed these certificates, which name an SSO user and an API token. The node refuses them
+    // anyway, because they do not belong to a session.
     for kind in ["sso/ann", "token/ci"] {
         let mut access = AccessServiceClient::new(world.channel_as(&format!("spiffe://hospital/{kind}")));
         assert_eq!(outcome(access.who_am_i(v1::WhoAmIRequest {}).await), "SIGN_IN_REQUIRED");

@@ -101,8 +101,8 @@ async fn node_token(world: &TestNode, file: PathBuf) -> PathBuf {
     file
 }
 
-/// A node can rejoin with its old certificate instead of a join token. That works only once, because the certificate
-/// loses its rights when the old id is removed.
+/// A node can rejoin with its old certificate instead of a join token. Each certificate works only once for this: the
+/// rejoin removes the node's old id, and the certificate is valid only for that id.
 #[tokio::test]
 async fn a_node_rejoins_with_its_certificate_and_its_old_id_is_removed() {
     let world = TestNode::founded().await;
@@ -195,7 +195,8 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     let state = world.state();
     assert_eq!(state.tokens.values().filter(|token| token.spent.is_none()).count(), 1);
 
-    // A node cannot be revoked, because it would keep its vote and its access to the peer port.
+    // The registry refuses to revoke a node's principal, because the node would keep its Raft vote and its access to
+    // the peer port. The node must be removed instead.
     let revoke = v1::RevokePrincipalRequest {
         request_id: "revoke".into(),
         principal_id: STOLEN.into(),
@@ -221,9 +222,9 @@ async fn a_removed_node_cannot_rejoin_with_tokens_it_registered_earlier() {
     assert_eq!(world.state().nodes.len(), 1);
 }
 
-/// A node's first join may leave its request on disk, and an interrupted rejoin may send that request again. The
-/// registry then returns the original response, which contains the node's old id. The rejoin must not mistake that id
-/// for a new id.
+/// A node's first join may leave its request files on disk, and a later rejoin may send the same request again. The
+/// registry treats that request as a retry, and responds with the node's old id. The rejoin must not accept the old id
+/// as its new id.
 #[tokio::test]
 async fn a_rejoin_never_reuses_an_earlier_id_of_the_node() {
     let world = TestNode::founded().await;

@@ -141,7 +141,7 @@ async fn an_online_move_is_planned_then_pauses_clients_and_switches_on_request()
         v1::SwitchTenantRequest { request_id: id(), tenant: "hue".into(), force: true, validate_only: false };
     backups.switch_tenant(switch).await.unwrap();
     let mut resolver = ResolverServiceClient::new(world.channel_as(ADMIN));
-    // This also puts the resolution in the cache.
+    // Put the resolution in the node's cache. The later `resolve` call must not return this outdated result.
     resolver.resolve(resolve("hue")).await.unwrap();
     let from_now = v1::WatchRequest { after_revision: world.state().revision.0, ..Default::default() };
     let mut watch = resolver.watch(from_now).await.unwrap().into_inner();

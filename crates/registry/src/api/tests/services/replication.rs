@@ -1,4 +1,5 @@
-//! Tests of leases, failovers and operators' commands, with fake members whose reports the test controls.
+//! Tests of primary leases, failovers, and manual commands such as a switchover. The group's members are fakes, and
+//! the tests write their replication reports.
 
 use std::time::Instant;
 
@@ -126,8 +127,9 @@ async fn manage(node: &TestNode, request_id: &str, action: Action) -> Result<v1:
     Ok(answer?.into_inner().status.unwrap())
 }
 
-/// Makes the candidate report that it has applied the quorum in `topology`, until the registry completes the
-/// promotion. Returns whether the registry's last response also grants a lease.
+/// Sends the candidate's report repeatedly, until the registry completes the promotion. The report states that the
+/// candidate is a primary and has applied the quorum settings in `topology`. Returns whether the registry's last
+/// response grants a lease.
 async fn promote(candidate: &Member, topology: v1::Topology) -> bool {
     let report = Report {
         quorum_revision: topology.quorum.map(|quorum| Revision(quorum.revision)),
@@ -162,7 +164,7 @@ async fn a_lost_primary_is_replaced_only_after_its_lease_has_expired() {
     assert_eq!(reeve_proto::error::info(&refused).metadata["changing_primary"], "true");
     shows(&node, &["reeve_group_has_primary{group=\"vn-1\"} 0\n"]).await;
 
-    // The old primary cannot stop its PostgreSQL. It gets no lease, and does not hold up the election.
+    // Simulate an old primary that cannot stop PostgreSQL. It must get no lease, and must not delay the election.
     let promoting = until(async || {
         assert!(!one.sync(&primary(2, "vn-2")).await.1);
         let (topology, _) = two.sync(&standby(2, 60_000)).await;
@@ -263,8 +265,8 @@ async fn the_status_shows_lag_errors_and_lost_slots() {
     assert!(dismissed.members[1].diverged.is_none());
     assert!(manage(&node, "d-1", dismiss()).await.is_ok());
     assert_eq!(reason(&manage(&node, "d-2", dismiss()).await.unwrap_err()), "BAD_FIELD");
-    // A dismissal applies only to the WAL that was reported. If the standby later reports other diverged WAL, the
-    // status shows it.
+    // `DismissWal` hides only the diverged WAL that the standby has reported so far. If the standby later reports
+    // different diverged WAL, the status shows the new report.
     let mut again = behind.clone();
     again.diverged.as_mut().unwrap().bytes = 8;
     until(async || {

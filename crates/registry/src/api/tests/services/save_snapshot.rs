@@ -1,5 +1,5 @@
-//! Only an admin can save a snapshot. The registry writes the audit record of the save first, so the snapshot includes
-//! that record.
+//! Only an admin can save a snapshot. The registry writes an audit record of the request before it takes the snapshot,
+//! so the snapshot includes that record.
 
 use reeve_domain::access::role::Role;
 use reeve_domain::audit::decode;

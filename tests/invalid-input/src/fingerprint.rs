@@ -3,9 +3,8 @@
 //! Even a refused command is a Raft log entry, so the state machine advances its clock and stores the command's
 //! request id. The hash leaves out the clock and the request ids, so a refused command does not count as a change.
 //!
-//! The leader and the running agent are allowed to make changes of their own during a test. To tell those changes from
-//! any others, the check looks up the actor in the audit record of each new revision. A revision without an audit
-//! record fails the check.
+//! The leader and the running agent may make background changes during a test. To recognize those changes, the check
+//! looks up the actor in the audit record of each new revision. A revision without an audit record fails the check.
 
 use std::collections::BTreeMap;
 

@@ -116,7 +116,7 @@ impl TestFleet {
         })
     }
 
-    /// This fleet's values for the sample requests.
+    /// The ids, token and certificate signing request that the sample requests need to be valid for this fleet.
     pub fn values(&self) -> FleetValues {
         FleetValues {
             tenant: self.tenant.clone(),
@@ -203,7 +203,8 @@ async fn agent(fleet: &Fleet) -> Result<Credentials> {
     Ok(credentials)
 }
 
-/// Sends a hello with the facts about the agent's server, and waits until the registry has stored them.
+/// Opens an agent session, and sends the `hello` message that describes the agent's PostgreSQL server. Waits until the
+/// registry has stored these facts.
 async fn introduce(fleet: &Fleet, credentials: &Credentials) -> Result<()> {
     let hello_json = serde_json::json!({"hello": {"facts": agents::known()}});
     let kind = fields::pool()?.get_message_by_name("reeve.v1.SessionRequest");

@@ -27,13 +27,13 @@ pub enum FieldKind {
     Many(usize),
     Labels,
     Settings,
-    /// A nested message. `None` means that the message is optional. `Some` means that the message is required, and
-    /// holds the field name that the error must report when the message is missing.
+    /// A nested message. With `None`, the message is optional. With `Some(name)`, the message is required, and leaving
+    /// it out must give an error about the field `name`.
     Part(Option<&'static str>),
     /// A field that the registry does not read when it handles the sample request. No cases are generated for the
     /// field.
     Unread,
-    /// Wraps another kind, and sends only that kind's invalid values. Use this where a valid value could change the
+    /// Like the wrapped kind, but the tests send only invalid values. Use this where a valid value could change the
     /// fleet, or give a different outcome than the sample request.
     OnlyBad(&'static FieldKind),
 }

@@ -19,7 +19,8 @@ use tonic::{Request, Status, Streaming};
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The `grpc-timeout` of most calls.
 pub const DEADLINE: &str = "10S";
-/// The `grpc-timeout` of calls that wait for a revision that never comes.
+/// The `grpc-timeout` of calls that ask for a revision far in the future. The server waits for that revision until the
+/// timeout expires.
 pub const DEADLINE_SHORT: &str = "300m";
 
 /// The result of a call.

@@ -23,7 +23,7 @@ const OF_A_FIELD: [Reason; 9] = [
     Reason::TokenUsed,
 ];
 
-/// The outcome of an RPC's sample request when no field is changed.
+/// The outcome of an RPC's unchanged sample request. Each test case is a copy of that request with one field changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BaselineOutcome {
     Done,

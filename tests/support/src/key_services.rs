@@ -34,7 +34,8 @@ impl Drop for Process {
 }
 
 impl Process {
-    /// Starts the tool. If it cannot be installed here, records the test as skipped and returns `None`.
+    /// Gets `tool` from `scripts/tool.sh`, starts it, and waits until its log contains `ready`. If the tool is not
+    /// available on this machine, records the test as skipped and returns `None`.
     fn start(tool: &str, arguments: impl Fn(u16) -> Vec<String>, ready: &str) -> Result<Option<Process>> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool.sh");
         let found = Command::new(script).arg(tool).stderr(Stdio::inherit()).output()?;

@@ -1,6 +1,6 @@
-//! Sets the tenants' passwords again after a server was reverted to an earlier state, and an operator has resumed it.
-//! The revert may have undone a password rotation. The server may also lack tenants that were created after that
-//! state.
+//! Repairs the tenants' logins on a server that was reverted to an earlier state. The repair starts when an operator
+//! resumes the server. It sets every tenant's password again, because the revert may have undone a password rotation.
+//! If the revert removed a tenant altogether, that tenant is reported as not ready.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
 const HAS_ROLE: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)";
 
-/// The contents of [`FILE`]: the epoch of the last resume for which the agent has repaired all logins.
+/// The contents of [`FILE`]. Each resume has an epoch, and the agent saves that epoch after it has repaired all logins.
 #[derive(Serialize, Deserialize)]
 struct Repaired {
     format: u32,
@@ -44,7 +44,7 @@ pub(crate) async fn run(
     agent_dir: PathBuf,
 ) {
     let path = agent_dir.join(FILE);
-    // If the file cannot be read, the repair is repeated, which only interrupts the tenants' sessions.
+    // If the file cannot be read, repeat the repair. The only cost is that the tenants' sessions are interrupted.
     let saved: Option<Repaired> = disk::read_state(&path, Some(FORMAT)).unwrap_or_default();
     let mut done = saved.map_or(0, |saved| saved.epoch);
     loop {

@@ -11,8 +11,8 @@ pub(super) fn rpc_specs() -> Vec<RpcSpec> {
     vec![hello(), beat(), report(), findings(), health()]
 }
 
-/// The facts about the test agent's PostgreSQL server, as the registry has stored them. The samples repeat these
-/// facts, because any other valid facts would change the registry's state.
+/// The facts that the registry has stored about the test agent's PostgreSQL server. The sample requests send the same
+/// facts, because the registry would store different ones, and a sample must not change the registry's state.
 pub fn known() -> Value {
     json!({
         "endpoints": [{"network": "default", "host": "db2.example", "port": 5432}],

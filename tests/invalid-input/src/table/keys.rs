@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::*;
 
-/// A setting of a key provider. The sample has no `proof`, so the call is refused before any provider is contacted.
+/// A text setting of a key provider. The sample request leaves out the required field `proof`, so the registry refuses
+/// the call before it contacts the provider.
 const SETTING: FieldKind =
     FieldKind::OnlyBad(&FieldKind::Text(|text| text.len() <= 1024 && !text.contains(char::is_control)));
 

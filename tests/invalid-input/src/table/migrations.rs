@@ -1,11 +1,12 @@
-//! Table rows for the RPCs of `MigrationService`. The fleet has no pushed channel and no rollout.
+//! Table rows for the RPCs of `MigrationService`. No schema has been pushed to the test fleet, and the fleet has no
+//! rollout.
 
 use serde_json::json;
 
 use super::*;
 
-/// The `version` field. Any line of text counts as valid here, because the version is never looked up. The state
-/// machine first looks up the tenant and the channel, and the sample requests already fail there.
+/// The `version` field. Any line of text counts as valid here. The sample requests name an unknown tenant, so the
+/// registry refuses them before it looks up the version.
 const VERSION: (&str, FieldKind) = ("version", FieldKind::Text(|text| is_line(text, 1024)));
 const WORD: FieldKind = FieldKind::Text(|text| text == "ABC");
 
@@ -161,7 +162,7 @@ fn waves() -> Fields {
 pub(super) fn locks() -> Fields {
     vec![
         ("locks", FieldKind::Part(None)),
-        // No generated duration is valid here: each is under a millisecond, negative or too long.
+        // The durations that the tests send are all invalid here: each is under a millisecond, negative or too long.
         ("locks.lock_timeout", FieldKind::Length(|_, _| false)),
         ("locks.retry_for", FieldKind::Length(is_bound)),
     ]

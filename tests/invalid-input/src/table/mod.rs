@@ -3,8 +3,8 @@
 //! This crate puts invalid values into the samples. The registry's own tests of dry runs and roles reuse the samples.
 //!
 //! A sample must not change the fleet. The sample for a write RPC therefore either sets `validateOnly`, or is built to
-//! fail as late as possible, for example on a stale etag or an unknown region. The registry must reject an invalid
-//! value before it reaches that late check, so a test can tell the two errors apart.
+//! fail one of the registry's last checks, for example with a stale etag or an unknown region. The registry must
+//! validate the fields before that check, so an invalid value gets a different error than the unchanged sample.
 
 pub mod agents;
 mod backups;
@@ -147,11 +147,11 @@ fn covers(row: &str, path: &str) -> bool {
 
 type Fields = Vec<(&'static str, FieldKind)>;
 
-/// A text field in which none of the generated texts is valid.
+/// A text field that must reject every text from `invalid_values::texts`.
 const NEVER: FieldKind = FieldKind::Text(|_| false);
 const EMPTY_OR_NOT: FieldKind = FieldKind::Text(str::is_empty);
-/// A request id. The tests send only invalid ids. They use the same generated texts for every RPC, so they would send
-/// each valid id more than once, and the registry would refuse the id as reused.
+/// A request id. The tests send only invalid ids, because every RPC gets the same generated texts. A valid id would be
+/// sent more than once, and the registry would refuse it as reused.
 const REQUEST_ID: FieldKind = FieldKind::OnlyBad(&FieldKind::Text(|text| is_visible(text, 1, 64)));
 const REASON: FieldKind = FieldKind::Text(|text| is_line(text, 500));
 const NOTE: FieldKind = FieldKind::Text(|text| is_line(text, 200));

@@ -307,8 +307,8 @@ fn access(csr: &str) -> Vec<RpcSpec> {
             base: json!({"requestId": "bad-1", "role": "ROLE_AGENT", "name": "vn-9", "region": "nowhere"}),
             ends: BaselineOutcome::Refused(Reason::RegionUnknown),
             fields: vec![
-                // The registry ignores the request id of this call. To deduplicate a retry, the registry would have
-                // to return the same token again, but it does not store the token's secret.
+                // The registry ignores the request id of this call. It cannot answer a retry with the same token,
+                // because it does not store the token's secret.
                 ("request_id", FieldKind::Unread),
                 ("validate_only", ANY),
                 ("role", FieldKind::Enum(false)),

@@ -120,8 +120,8 @@ fn migration(place: &str, named: &str) -> Fields {
     };
     let required = Box::leak(format!("{named}.file").into_boxed_str());
     let name = match place {
-        // Send only invalid names. The sample's baseline refers to this version by name, so a different valid name
-        // would be refused too.
+        // Send only invalid names. The sample's `baselineVersions` refers to this version by name, so renaming the
+        // version would make the request fail even if the new name is valid.
         "versions[]" => FieldKind::OnlyBad(&FieldKind::Text(is_name)),
         _ => FieldKind::Text(is_name),
     };

@@ -430,8 +430,8 @@ fn operations(operation: &str) -> Vec<RpcSpec> {
                 ("limits", limits("limits")),
                 ("limits.per_server", FieldKind::Number(|number| (1..=64).contains(&number))),
                 ("limits.per_region", FieldKind::Number(|number| (1..=1000).contains(&number))),
-                // No test case changes or removes `instead_of`. The call fails because the values in `instead_of`
-                // differ from the current limits. Without the field, the call would really set the limits.
+                // No test case may change or remove `instead_of`. Its values differ from the current limits, and this
+                // mismatch makes the sample request fail. Without the field, the call would really set the limits.
                 ("instead_of", ANY),
                 ("instead_of.per_server", ANY),
                 ("instead_of.per_region", ANY),

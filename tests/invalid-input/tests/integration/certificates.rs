@@ -88,7 +88,8 @@ async fn who_am_i(world: &TestFleet, forge: &TestIssuer, leaf: &Leaf) -> Result<
     Ok(reason.unwrap_or_default())
 }
 
-/// Certificates that users present by mistake. Each comes with a name, and the text that the error must contain.
+/// Unusable certificates that a user might present by mistake. Each entry has a name, the certificate, and a text that
+/// the error must contain.
 pub fn mistaken(world: &TestFleet) -> Result<Vec<(&'static str, Leaf, &'static str)>> {
     let now = SystemTime::now();
     let ours = TestIssuer::of(world)?;

@@ -261,7 +261,7 @@ impl CliRunner<'_> {
         Ok(file)
     }
 
-    /// The cases for certificates that users present by mistake.
+    /// The cases for unusable client certificates, such as an expired certificate.
     fn mistaken(&self) -> Result<Vec<CliCase>> {
         let ca = self.world.fleet.admin_files().ca;
         let written = |(name, leaf, expected_text): (&str, Leaf, &'static str)| {

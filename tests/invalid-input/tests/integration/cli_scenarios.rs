@@ -20,8 +20,8 @@ use crate::{ChangeDetector, Tally, note};
 
 /// A list length that exceeds the limit of every list in these cases.
 const BATCH: usize = 10_000;
-/// The size of one long argument. Linux limits an argument to 128 KiB, so it takes several arguments to exceed the
-/// request limit of 1 MiB.
+/// The size of one long argument. Linux limits an argument to 128 KiB, so the test needs several arguments to exceed
+/// the request limit of 1 MiB.
 const WORD_BYTES: usize = 100_000;
 const WORDS: usize = 11;
 
@@ -112,7 +112,7 @@ async fn unsaid(world: &TestFleet) -> Result<[(&'static str, CliCase, ExtraField
     let other = tenants.get_tenant(other).await?.into_inner().tenant;
     let other = SuspendTenantRequest { etag: other.context("no tenant")?.etag, ..Default::default() };
     let claim = Claim { kind: Kind::Slug.into(), key: "cho-ray".to_owned() };
-    // The claim that the CLI sends brings the total to `BATCH`.
+    // The CLI sends one claim of its own, so the request has `BATCH` claims in total.
     let many = BatchResolveRequest { claims: vec![claim; BATCH - 1], ..Default::default() };
     let more = |call, into, fields| ExtraFields { call, into, fields };
     let suspend = ["tenant", "suspend", "cho-ray"];

@@ -84,7 +84,7 @@ impl RpcRunner<'_> {
         self.fields(&unnamed, paths).await
     }
 
-    /// Whether the request has `validate_only`, which only writes have.
+    /// Whether the RPC is a write, judging by whether its request has the field `validate_only`.
     fn is_change(&self) -> bool {
         let request = self.method.input();
         request.get_field_by_name(TRIED).is_some()
@@ -133,8 +133,8 @@ impl RpcRunner<'_> {
                 Some(held) => format!("{name}[{held}].{UNKNOWN_FIELD}"),
                 None => format!("{name}.{UNKNOWN_FIELD}"),
             };
-            // A request with an update mask may have unknown fields in its resource. The client reads the resource
-            // and sends it back, and a node of a later release may have added those fields.
+            // In a request with an update mask, the resource may have unknown fields. A client typically reads the
+            // resource and sends it back, and it may have read the resource from a node of a later release.
             let expect = match is_masked {
                 true => Expect::Legal,
                 false => Expect::Unknown(path),
@@ -213,9 +213,9 @@ impl RpcRunner<'_> {
         Ok(())
     }
 
-    /// The messages to send for one case. An agent's session must start with a hello. The registry does not
-    /// acknowledge a valid hello or health report, so the test sends a heartbeat after either and waits for the
-    /// heartbeat's acknowledgement.
+    /// The messages to send for one case. An agent's session must start with a `hello` message. The registry does not
+    /// acknowledge a valid `hello` or `health` message. After these messages, the test therefore sends a heartbeat and
+    /// waits for its acknowledgement.
     fn messages(&self, bytes: Vec<u8>, expect: &Expect) -> Result<Vec<Vec<u8>>> {
         let encode = |json: serde_json::Value| -> Result<Vec<u8>> {
             Ok(DynamicMessage::deserialize(self.method.input(), json)?.encode_to_vec())

@@ -53,7 +53,7 @@ pub async fn play(world: &TestFleet, watch: &mut ChangeDetector, tally: &mut Tal
         ("x-tenant", "bach-mai"),
         ("x-real-ip", long.as_str()),
     ] {
-        // The call must succeed, because the node ignores either the header itself or its invalid value.
+        // The call must succeed. The node either does not read this header at all, or ignores an invalid value in it.
         let response = resolve(world, &[(name, value)]).await;
         let faults = response.as_ref().err().cloned().into_iter().collect();
         note(watch, tally, &format!("{name}: {:.40}", value), faults, &format!("{response:?}")).await?;

@@ -249,7 +249,7 @@ impl StatefulCases<'_> {
         let node = fleet.token(Role::Node, "", "", &[]).await?;
         let good = fleet.token(Role::Operator, "minh", "", &[]).await?;
         let agent = fleet.token(Role::Agent, "vn-3", "vn", &[]).await?;
-        // Create this token last, because creating a token removes the expired ones.
+        // Create the expired token last, because the registry removes expired tokens whenever it creates a token.
         let expired = self.expired().await?;
         self.watch.forget().await?;
 

@@ -26,7 +26,8 @@ pub(crate) async fn from_store(
     let mut count = 0;
     for id in ids {
         let folder = format!("tenants/{id}");
-        // Delete the key first. If the step is then interrupted, the remaining objects cannot be decrypted.
+        // Delete the tenant's encryption key first. The remaining objects are then unreadable even if the step is
+        // interrupted.
         store.delete(&format!("{folder}/key")).await?;
         for name in folders(&store, &folder).await? {
             delete_folder(&store, &format!("{folder}/{name}")).await?;

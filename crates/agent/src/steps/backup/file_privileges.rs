@@ -1,7 +1,8 @@
 //! Works out which privileges an imported database should have, according to its channel's migration files.
 //!
-//! The agent runs the files in the tenant's current database, which is still empty, and reads the resulting
-//! privileges. Afterwards, the imported database replaces the current database.
+//! During an import, the dump is loaded into a separate database, and the tenant's own database is still empty. The
+//! agent runs the files in that empty database, and reads the resulting privileges. The imported database later
+//! replaces the tenant's own database.
 
 use std::collections::BTreeSet;
 
@@ -44,8 +45,9 @@ pub(super) async fn find(
     let mut tenant = TenantSpec { target_version, ..context.tenant.clone() };
     let mut built = build(context, &tenant, &imported).await;
     let may_differ = built.as_ref().map_or_else(Error::is_permanent, |built| built.unmatched > 0);
-    // If the files failed or built different objects, try again without the tenant's `search_path`. In the database
-    // that was dumped, the files may have run before `search_path` was set, so their objects may be in other schemas.
+    // If the files failed, or created objects that the imported database lacks, try again without the tenant's
+    // `search_path`. In the original database, the files may have run before `search_path` was set, and so created
+    // their objects in other schemas.
     if may_differ && tenant.database_settings.remove("search_path").is_some() {
         provision::drop_database(server, &tenant.id).await?;
         let other = build(context, &tenant, &imported).await;

@@ -33,8 +33,8 @@ use crate::steps::{Context, backup};
 use crate::stores::access;
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// The size limit for a list in the proof's last line, which the CLI shows. The registry truncates that line at 400
-/// bytes.
+/// The size limit for a list in the summary. The summary is the last line of the step's proof, and the CLI shows it.
+/// The registry truncates that line at 400 bytes.
 const SUMMARY_BYTES_MAX: usize = 250;
 
 /// Whether any session in the database `$1` is running a statement. Ignores sessions that are sleeping, waiting for a
@@ -95,8 +95,8 @@ async fn load_into(
         upload_channel: upload_channel.as_deref(),
         catalog_edits: context.hosting.own().map(|_| &catalog_edits::FOR_RESTORE),
         order,
-        // The backup also stores the contents of generated columns and materialized views. Ignore them when masking,
-        // because they were computed from unmasked values.
+        // With `row_sets`, the restore also loads the backed-up contents of generated columns and materialized views.
+        // Leave it empty when masking, because those contents were computed from unmasked values.
         row_sets: recorded.filter(|_| masker.is_none()).map_or(&[], |recorded| &recorded.rows),
         accept: accept(order),
     };
@@ -150,9 +150,8 @@ async fn prepare_for_use(
 ) -> Result<(), Error> {
     let tenant = &context.tenant.id;
     if let Some(Source::Backup(_) | Source::Masked(_)) = order.source {
-        // A restore must work even if the channel's files are unavailable, so fall back to a default setup. With that
-        // setup, the agent does not know which table holds the migration tool's history. It therefore leaves that
-        // table writable.
+        // A restore must work even if the channel's files are unavailable, so fall back to a default setup. The
+        // default setup does not name the migration tool's history table, so that table then stays writable.
         let setup = channel(context).await.map_or(Layout::Numbered.into(), |channel| channel.setup.clone());
         audited_tables::prepare(context.hosting.server(), &setup).await?;
         if restore::privileges::options(entries).is_none() {
@@ -182,9 +181,9 @@ async fn prepare_for_use(
     }
 }
 
-/// Renumbers the versions in the database's ledger of applied migrations to match the tenant's channel. The channel
-/// may have changed since the backup. If the ledger does not fit the channel, it is left unchanged, because a restore
-/// must not depend on the channel.
+/// Renumbers the versions in the database's ledger of applied migrations to match the tenant's channel, which may have
+/// changed since the backup. If the ledger cannot be matched to the channel, leaves the ledger unchanged and returns
+/// no error, because a restore must work without the channel.
 async fn find_versions(
     context: &Context<'_>,
     session: &mut PgConnection,

@@ -26,10 +26,11 @@ use self::driver::{DRIVERS, Driver};
 use self::load::{Load, Tenant, Write};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long the registry stays down. This is longer than a client trusts its cache without contact with the registry.
+/// How long the registry stays down. After this long without contact with the registry, a client treats its cache as
+/// stale.
 const OUTAGE: Duration = Duration::from_secs(12);
 const ONBOARDING_AT_ONCE: usize = 3;
-/// The tenants from the cases in `contract.json` that the drivers are allowed to resolve.
+/// Of the tenants that `contract.json` mentions, the drivers may resolve only these.
 const VISIBLE: [&str; 4] = ["cho-ray", "hue", "da-nang", "charite"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -83,8 +84,8 @@ async fn clients_reach_an_external_server_and_its_reader_and_follow_a_move() -> 
     let (fleet, address) = (&mut world.fleet, provider.address());
     fleet.add_external_agent("us-1", "us", "us-1", &address).await?;
     fleet.add_external_agent("us-2", "us", "us-1", &address).await?;
-    // Put two tenants on the external server. Both use the provider's CA certificate. A watch sends that certificate
-    // only once, so the clients must reuse it for the second tenant.
+    // Put two tenants on the external server. Both use the provider's CA certificate. A watch stream sends each CA
+    // certificate only once, so the clients must reuse it for the second tenant.
     let mut contract = Contract::start(world, &["us", "vn", "us"]).await?;
     for tenant in [&contract.tenants[0], &contract.tenants[2]] {
         contract.writes_reach_port(tenant, address.port).await?;

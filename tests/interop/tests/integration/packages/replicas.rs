@@ -122,8 +122,8 @@ async fn replace_for_a_new_root(fleet: &Fleet, issuer: &Issuer, old: &JoinToken)
     };
     fleet.api().identities().revoke_enrollment_token(revoke).await?;
     is_refused(fleet, old, issuer.sign(json!({}))?, "token").await?;
-    // Swap the token's two pins, so that only the second pin matches the current root. Clients see the same situation
-    // after the root has changed, so they must try both pins.
+    // Check that clients try both of the token's pins, as they must after the root has changed. Swap the pins, so
+    // that only the second pin matches the current root.
     let text = new.to_string();
     let parts: Vec<&str> = text.rsplitn(3, '_').collect();
     Ok(format!("{}_{}_{}", parts[2], parts[0], parts[1]).parse()?)

@@ -1,4 +1,4 @@
-//! Serves the contract's requests with `reeve-client`, in this process.
+//! The Rust driver. It runs the requests that `driver.rs` defines with `reeve-client`, inside the test's process.
 
 use std::path::Path;
 use std::time::Duration;

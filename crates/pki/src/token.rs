@@ -1,6 +1,6 @@
-//! Join tokens, `jt_<id>_<secret>_<pin>`, which carry the root's fingerprint.
+//! Join tokens, which have the form `jt_<id>_<secret>_<pin>`. The pin is the fingerprint of the cluster's root CA.
 //!
-//! An enrollment token that was created while the root is being replaced ends in a second `_<pin>`.
+//! While the root CA is being replaced, new enrollment tokens end in a second `_<pin>`, so that both roots are trusted.
 
 use std::{fmt, str::FromStr};
 

@@ -35,8 +35,8 @@ impl ClientCertVerifier for ClientVerifier {
         self.auth != ClientAuth::Optional
     }
 
-    // Send no hints, because they would reveal the CAs' names to unauthenticated clients. Hints help a client choose
-    // among its certificates, and each client has only one.
+    // Send no hints, because they would reveal the CAs' names to unauthenticated clients. Hints only help a client
+    // choose among several certificates, and a Reeve client has just one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -85,7 +85,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// What a client verifies the server's chain against.
+/// The trust anchors that a client uses to verify the server's certificate chain.
 #[derive(Debug)]
 pub(crate) enum Trust {
     Root(Credentials),

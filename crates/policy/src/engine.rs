@@ -16,7 +16,7 @@ use crate::{ActionSpec, Subject, Verdict, evaluate};
 /// The size limits of the two caches. A cache is cleared when it reaches its limit.
 const SUBJECTS_MAX: usize = 20_000;
 const VERDICTS_MAX: usize = 200_000;
-/// In a cache key, this placeholder replaces the slugs and labels that no rule names.
+/// In a cache key, this placeholder replaces any slug or label that the rules do not mention.
 const OTHER: &str = "\0";
 
 /// A set of policies.
@@ -156,9 +156,9 @@ impl Scope {
     /// Resources with the same key get the same verdicts.
     pub fn key(&self, resource: &Resource) -> ResourceKey {
         let engine = &self.engine;
-        // Replace each label that appears in no rule with `OTHER`. This cannot change a verdict, because a rule can
-        // match a label only against a string literal. A label never equals another attribute, because labels have
-        // the form `key=value` and no other attribute contains a '='.
+        // If no rule mentions a label, replace the label with `OTHER`. This cannot change a verdict, because a label
+        // can only match a string literal in a rule. A rule could also compare a label with another attribute, but
+        // they are never equal: labels have the form `key=value`, and no other attribute contains a '='.
         let label = |(key, value): (&String, &String)| {
             let label = [key.as_str(), "=", value.as_str()].concat();
             if engine.words.contains(&label) { label } else { OTHER.to_owned() }
@@ -176,8 +176,8 @@ impl Scope {
         }
     }
 
-    /// Returns the attributes of [`Scope::key`] as one string. This function allocates only once, because it runs for
-    /// every decision, and one write request needs about ten decisions.
+    /// Like [`Scope::key`], but returns the key as one string, which needs only one allocation. Speed matters here,
+    /// because this function runs for every decision, and a write request needs about ten decisions.
     fn cache_key(&self, slug: &str, region: &str, labels: &BTreeMap<String, String>) -> String {
         let engine = &self.engine;
         let slug = if engine.tells_slugs_apart || slug.is_empty() { slug } else { OTHER };

@@ -3,7 +3,8 @@
 //! ```text
 //! text ─► validate ─► stored ─► Engine (once per set of policies) ─► Scope (once per caller) ─► Verdict
 //! ```
-//! Only roles grant access, so a policy has only `forbid` rules. A rule that cannot be evaluated forbids the request.
+//! Access is granted by the caller's role, and a policy can only restrict that access. A policy therefore has only
+//! `forbid` rules. A rule that cannot be evaluated forbids the request.
 
 mod engine;
 mod evaluate;

@@ -44,8 +44,8 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
         let rules = rule::parse("", text)?;
         rules.iter().try_for_each(|rule| check_names(actions, rule))?;
         // Cedar validates each rule once per action in the schema, so a smaller schema saves time. All actions have
-        // the same principal, resource and context types, so most actions can be left out. Keep the actions that a
-        // rule names, plus one action for each combination of action groups.
+        // the same principal, resource and context types, so most actions can be left out. Keep the actions that are
+        // mentioned in a rule, plus one action for each combination of action groups.
         let mut kinds = BTreeSet::new();
         let is_named = |action: &ActionSpec| rules.iter().any(|rule| rule.words.contains(action.name));
         let needed = actions.iter().filter(|action| kinds.insert(action.groups.clone()) || is_named(action));
@@ -60,7 +60,7 @@ pub fn validate(actions: &[ActionSpec], text: &str) -> Result<(), Invalid> {
     })
 }
 
-/// The type and the id of each entity that a policy names.
+/// The type and the id of each entity that is mentioned in a policy.
 pub fn entities(text: &str) -> Result<BTreeSet<(String, String)>, Invalid> {
     rule::with_large_stack(|| {
         let mut named = BTreeSet::new();
@@ -73,7 +73,7 @@ pub fn entities(text: &str) -> Result<BTreeSet<(String, String)>, Invalid> {
     })
 }
 
-/// Refuses unknown actions and roles, because a misspelled name would make a rule that forbids nothing.
+/// Refuses unknown actions and roles, because a rule with a misspelled name would silently forbid nothing.
 fn check_names(actions: &[ActionSpec], rule: &Rule) -> Result<(), Invalid> {
     let groups = groups(actions);
     for uid in rule.policy.entity_literals() {

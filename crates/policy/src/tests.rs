@@ -117,7 +117,7 @@ fn a_policy_that_cannot_be_parsed_or_evaluated_forbids_the_request() {
 }
 
 #[test]
-fn tenants_that_no_rule_distinguishes_share_a_key() {
+fn tenants_share_a_cache_key_unless_a_rule_distinguishes_them() {
     let text = r#"forbid (principal, action in Action::"change", resource) when { resource.labels.contains("env=prod") };"#;
     let scope = scope(text, ann());
     let key = |slug, labels: &[(&str, &str)]| scope.key(&tenant(slug, labels));

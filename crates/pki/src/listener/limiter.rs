@@ -33,9 +33,10 @@ use crate::spiffe::{Kind, SpiffeId};
 /// How many over-limit connections are accepted only to receive an error, in total and from one network.
 const REJECTING_MAX: usize = 256;
 const REJECTING_PER_ADDRESS: usize = 64;
-/// The extra slots for agents and nodes, in total and for one principal. The process needs file descriptors for these
-/// slots in addition to `ConnectionLimits::connections`.
+/// The total number of extra connection slots that are reserved for agents and nodes. The process needs file
+/// descriptors for these slots in addition to `ConnectionLimits::connections`.
 pub const RESERVED_MAX: usize = 512;
+/// How many of the reserved slots one agent or node may use.
 const RESERVED_EACH: usize = 16;
 /// The number of semaphores that limit handshakes per address. An address's hash selects its semaphore, so some
 /// addresses share a semaphore.
@@ -50,7 +51,7 @@ pub struct ConnectionLimits {
     /// The total limit for clients without a certificate.
     pub connections_nameless: usize,
     pub connections_nameless_per_address: usize,
-    /// The limit for connections that have not sent a ClientHello yet.
+    /// The limit on connections that have not sent a ClientHello yet.
     pub connections_silent: usize,
     pub handshakes: usize,
     pub handshakes_per_address: usize,
@@ -108,7 +109,7 @@ pub(crate) struct ConnectionPermits {
     pub(crate) excess: Option<LimitReached>,
 }
 
-/// The permits are released on drop.
+/// Each variant holds its permits only to release them on drop.
 #[allow(dead_code, reason = "held, not read")]
 enum HeldPermit {
     Shaking(KeyedPermit<IpAddr>),
@@ -230,7 +231,7 @@ struct PreHandshakeQueue {
 #[derive(Default)]
 struct QueueState {
     last: u64,
-    /// Removing a sender makes its connection's wait fail.
+    /// One sender for each waiting connection. When a sender is removed, `until` fails for that connection.
     all: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
@@ -274,7 +275,8 @@ impl Drop for QueueSlot<'_> {
     }
 }
 
-/// Suspends once, until the waker that the previous poll registered is called.
+/// Suspends the task until it is next woken. This function registers no waker, because the caller has just polled the
+/// handshake, and that poll registered the task's waker.
 async fn woken() {
     let mut has_yielded = false;
     let rest = poll_fn(|_| match std::mem::replace(&mut has_yielded, true) {

@@ -53,10 +53,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     Required,
-    /// For the peer listener: the client must present a node's certificate.
+    /// The client must present a node's certificate. Used by the listener for traffic between nodes.
     NodesOnly,
-    /// For the listener that clients use to join the cluster. If a client has no certificate, handlers see `spiffe:
-    /// None`.
+    /// The client may omit its certificate, and `Peer::spiffe` is then `None`. Used by the listener through which
+    /// clients join the cluster.
     Optional,
 }
 

@@ -85,7 +85,7 @@ async fn certificates_with_wrong_names_or_usages_are_refused() {
     assert_eq!(
         honest,
         Ok(ours.to_owned()),
-        "a forged leaf with a valid name and usage must be accepted, or the refusals above prove nothing"
+        "control case: a hand-made certificate with a valid name and usage must be accepted"
     );
 }
 

@@ -36,7 +36,7 @@ fn a_corrupted_request_never_certifies_another_key() {
     let csr = KeyRequest::generate().unwrap().csr_pem;
     let honest = spki(issue(&csr).unwrap());
     let der = CertificateSigningRequestDer::from_pem_slice(csr.as_bytes()).unwrap().to_vec();
-    // The signature does not cover the last bytes, which hold the algorithm and the signature itself. The parser may
+    // The request's last bytes hold the signature and its algorithm, and are not signed themselves. The parser may
     // tolerate a flipped bit in those bytes.
     let signed = der.len() - 90;
     for at in 0..der.len() {

@@ -116,7 +116,8 @@ fn serial(leaf: &Leaf) -> Vec<u8> {
     Certificate::read(&chain(leaf)[0]).unwrap().serial
 }
 
-/// Starts a server that sends each client a line with its identity, and then echoes its bytes.
+/// Starts a server that sends each client one line with the client's identity, and then echoes whatever the client
+/// sends.
 async fn serve(credentials: &Credentials, auth: ClientAuth) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();

@@ -63,7 +63,7 @@ async fn impostors_are_refused() {
 }
 
 #[tokio::test]
-async fn a_pin_trusts_only_the_pinned_root() {
+async fn a_client_with_a_pin_trusts_only_the_pinned_root() {
     let cluster = Cluster::new("hospital");
     let addr = serve(&cluster.credentials(&cluster.node(1)), ClientAuth::Optional).await;
     let pin = token::pin_of(&cluster.root.cert_pem).unwrap();

@@ -3,8 +3,8 @@
 //! ```text
 //! middleware (authenticate, apply limits) ─► parse ─► authorize (policy) ─► propose or read ─► respond
 //! ```
-//! Handlers only propose commands, and the state machine applies them. This module never uses the consensus libraries
-//! directly.
+//! A handler never changes the state itself: it proposes a command, and the state machine applies the command. This
+//! module never uses the consensus libraries directly.
 
 mod context;
 mod enrollment;

@@ -53,15 +53,15 @@ const RECOGNISE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of times that a command is proposed. A command is checked and proposed again if the policies
 /// changed between the check and the commit.
 const POLICY_ATTEMPTS: usize = 3;
-/// The retry delay suggested while the archive repairs itself.
+/// The retry delay that is suggested to callers while this node's archive is being repaired.
 pub(super) const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Shared by all handlers of one node; cheap to clone.
 ///
-/// The fields are wrapped in a trait object to save compile time. For each handler, the compiler proves several times
-/// that the handler's future is `Send`, by visiting every type that the future holds. These proofs are the largest
-/// part of this crate's compile time, but they do not look inside a trait object. For the same reason, the most
-/// frequently used methods return boxed futures.
+/// The fields are wrapped in a trait object to save compile time. The compiler checks several times that each
+/// handler's future is `Send`, and each check visits every type that the future holds. These checks are the largest
+/// part of this crate's compile time. They do not look inside a trait object. The most frequently used methods return
+/// boxed futures for the same reason.
 #[derive(Clone)]
 pub(super) struct HandlerContext(Arc<dyn Borrow<Shared> + Send + Sync>);
 
@@ -185,8 +185,8 @@ impl HandlerContext {
     }
 
     /// Checks that the caller is known and that its role allows the action. A caller may be unknown only because this
-    /// node has not yet applied its enrollment. For an unknown caller, the check is therefore repeated after a
-    /// linearizable read.
+    /// node has not yet applied the caller's enrollment. For an unknown caller, the check is therefore repeated after
+    /// a linearizable read.
     pub(super) async fn recognise(&self, call: &AdmittedCall) -> Result<(), Status> {
         match policy::authorize_role(&self.state(), &call.caller, call.action()) {
             Ok(_) => Ok(()),
@@ -284,8 +284,8 @@ impl HandlerContext {
 
     /// Builds the request's idempotency key.
     pub(super) fn key<R: CanonicalRequest>(&self, call: &AdmittedCall, wire: &R) -> Result<Key, BadField> {
-        // The State's clock advances only with writes. Use the wall clock too, so that an old request id counts as
-        // expired even if there has been no recent write.
+        // A request id with a timestamp expires when that timestamp is too old. The State's clock advances only with
+        // writes, so use the wall clock too. An old id then counts as expired even if there has been no recent write.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = self.state().clock.max(Stamp(wall.as_millis() as u64));
         idempotency::key(call.rpc, wire, now)

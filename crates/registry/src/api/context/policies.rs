@@ -55,9 +55,9 @@ impl HandlerContext {
             let found = own.find(|known| wanted(known.status_at(state, controllers::now(state))));
             found.map(|known| known.request.id.clone())
         };
-        // A retry may present the approval that its first attempt already used. This is safe because the command does
-        // not run again: the retry only gets the stored response. If the stored response expires before the retry is
-        // applied, the state machine refuses the used approval.
+        // A retried request may reuse the approval that its first attempt consumed. This is safe because the command
+        // does not run again: the retry only gets the first attempt's stored response. If that response expires
+        // before the retry is applied, the state machine refuses the retry, because the approval is already used.
         let is_retry = intent.key().is_some_and(|key| state.requests.recall(requester, key).is_some());
         let usable = find(&state, &|status| status == approval::Status::Approved)
             .or_else(|| find(&state, &|status| is_retry && status == approval::Status::Used));

@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// If a batch had at least this many guests, the next batch stays open until the runtime's timer ticks (within a
-/// millisecond). A round of consensus costs about as much as sending this many responses, so under that load it is
-/// worth waiting for more reads to share the round. Under lower load, a read does not wait for the timer.
+/// millisecond), so that more reads can join. Waiting pays off only under such load, because a round of consensus
+/// costs about as much as sending `MANY` responses. Under lower load, a read does not wait for the timer.
 const MANY: usize = 8;
 const TICK: Duration = Duration::from_micros(1);
 
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn concurrent_reads_share_one_request_unless_their_deadline_is_earlier() {
+    async fn a_read_shares_the_hosts_request_unless_its_deadline_is_earlier() {
         let (together, ask_count, deadline) =
             (ReadBatcher::default(), AtomicU64::new(0), Instant::now() + MINUTE);
         for round in 1..=3 {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_that_arrives_after_the_request_does_not_share_its_result() {
+    async fn a_read_does_not_share_a_request_that_was_sent_before_it_arrived() {
         let (together, deadline) = (ReadBatcher::default(), Instant::now() + MINUTE);
         let (asks, started) = oneshot::channel();
         let (answer, answered) = oneshot::channel();

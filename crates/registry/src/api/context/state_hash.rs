@@ -1,6 +1,6 @@
 //! Computes and caches the hash of State, one computation at a time.
 //!
-//! Any number of concurrent requests need at most two computations in total, even if the State keeps changing.
+//! Requests that arrive during one computation all share the next computation, even if the State keeps changing.
 //!
 //! ```text
 //! ask ─► cached hash is recent enough? ─► return it
@@ -49,7 +49,8 @@ impl StateHashCache {
         }
         let reckon = self.reckon.clone();
         let of = newer(now(), state.clone());
-        // The task owns the lock, so only one computation runs even if the caller is dropped.
+        // The blocking task owns the lock guard. If the caller is dropped, the lock stays held until the computation
+        // ends, so a second computation cannot start.
         let reckoned = tokio::task::spawn_blocking(move || {
             let hash = reckon(&of.state);
             guard.insert(HashedState { of, hash }).clone()

@@ -4,9 +4,10 @@
 //! ```text
 //! consensus wakes a, b, c ─► one queue ─► the relay wakes a, b, c ─► their connection sends three answers at once
 //! ```
-//! The runtime polls the tasks in its local queue before any task that another thread woke. A call that finishes puts
-//! its connection's task in the local queue. Without the relay, the connection would therefore send each response
-//! before the next call runs. Each response would cost a TLS record and a system call on both sides.
+//! Tokio polls the tasks in its local queue before any task that another thread woke. When a call finishes, it wakes
+//! its connection's task, which goes into the local queue. Without the relay, the connection's task would therefore
+//! run before the next call, and would send each response separately. Each response would cost a TLS record and a
+//! system call on both the server and the client.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -73,7 +74,8 @@ mod tests {
 
     const CALLS: usize = 20;
 
-    /// Completes all calls at once from another thread. Returns how many responses the connection found on each poll.
+    /// Completes all calls at once from another thread. Returns how many responses were ready each time the simulated
+    /// connection's task ran.
     async fn sent_together(relay: Option<WakerRelay>) -> Vec<usize> {
         let (answer, mut answers) = mpsc::unbounded_channel();
         let connection = tokio::spawn(async move {

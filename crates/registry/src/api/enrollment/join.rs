@@ -84,8 +84,8 @@ impl PresentedToken {
 /// Lets a node rejoin under a new id without an admin's help. The node generates its own join token, and authenticates
 /// with the certificate of its former id. This function registers the token and returns the former id.
 ///
-/// If the former id was already removed from the cluster, nothing is registered. The node can then join only if an
-/// earlier attempt registered the token, or if an admin creates a token.
+/// If the former id was already removed from the cluster, this function registers nothing and returns `None`. The node
+/// can then join only if an earlier attempt registered the token, or if an admin creates a token.
 pub(crate) async fn vouch(
     ctx: &HandlerContext,
     call: &AdmittedCall,
@@ -105,7 +105,8 @@ pub(crate) async fn vouch(
         region: None,
         group: None,
         tenants: BTreeSet::new(),
-        // The token is redeemed at once, so the TTL only limits how long the node can retry after a lost response.
+        // The same call goes on to redeem the token. The TTL therefore only limits how long the node can retry after
+        // a lost response.
         ttl_ms: TOKEN_TTL_MS_MAX,
         former: Some(former),
         external: false,

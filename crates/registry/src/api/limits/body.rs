@@ -1,4 +1,5 @@
-//! Limits a request body: its bytes in flight, the size of each message and the time it takes to arrive.
+//! Enforces three limits on a request body: the bytes in flight, the size of each message, and the time that the body
+//! takes to arrive.
 //!
 //! ```text
 //! network ─► LimitedBody: declared too long? ─► bytes within the limit? ─► in time? ─► tonic ─► handler

@@ -57,8 +57,8 @@ pub(crate) enum CallKind {
     Reflection,
     /// Renews the certificate of an agent or a node.
     Renewal,
-    /// Renews a primary's lease, or lets a new primary admit clients. These calls have their own permits, so other
-    /// calls cannot crowd them out.
+    /// An agent's call that renews a primary's lease, or that lets a new primary start accepting clients. These calls
+    /// have their own permits, so other calls cannot crowd them out.
     Replication,
     /// Stays open until the caller closes it.
     Stream,
@@ -140,7 +140,7 @@ pub(crate) struct ConcurrencyLimiter {
 pub(crate) struct CallPermit {
     kind: CallKind,
     terms: BodyLimits,
-    /// Set for a call with a single response.
+    /// The limits on the response. `None` if the response may be a stream.
     answer: Option<ResponseLimits>,
     seat: KeyedPermit<Arc<str>>,
 }
@@ -250,7 +250,7 @@ impl ConcurrencyLimiter {
         let counted =
             |bytes: &KeyedSemaphore<Arc<str>>| Some(BytesPermit::new(Mutex::new(bytes.none(who.clone()))));
         let (message, weight) = match kind {
-            // These calls are limited to a small number and a small size, so their bytes are not counted.
+            // Other limits already keep these calls few and small, so their bytes are not counted.
             CallKind::Join | CallKind::Health | CallKind::Reflection => (self.bytes_joiner, None),
             CallKind::Renewal | CallKind::Replication | CallKind::Session => {
                 (self.bytes_each, counted(&self.bytes_of_agents))
@@ -308,7 +308,7 @@ impl CallPermit {
 
     /// Releases the request's bytes, but holds the call's permit until the response is sent or the caller disconnects.
     pub(crate) fn hold(self, response: Response) -> Response {
-        // An error response has only headers, so there is no body to hold the permit.
+        // An error response has only headers and no body to wait for, so the permit is released at once.
         if response.body().is_end_stream() {
             return response;
         }

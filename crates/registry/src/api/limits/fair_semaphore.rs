@@ -67,7 +67,7 @@ mod tests {
         for waiter in &mut waiting {
             assert!(futures::poll!(waiter.as_mut()).is_pending());
         }
-        // The greedy principal does not hold every permit.
+        // The greedy principal is limited to two of the three permits, so another principal gets the third.
         let others = tokio::time::timeout(TIMEOUT, semaphore.take(&other)).await.unwrap();
         assert!(futures::poll!(waiting[0].as_mut()).is_pending());
         drop(second);

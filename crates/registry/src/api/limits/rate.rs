@@ -14,8 +14,8 @@ use tonic::Status;
 
 use crate::config::{Rate, Rates};
 
-/// The maximum number of buckets per class. Above this number, idle buckets are evicted. If too many buckets remain,
-/// the call that triggered the eviction is rejected.
+/// The maximum number of buckets for each `LimitClass`. Above this number, idle buckets are evicted. If too many
+/// buckets remain, the call that triggered the eviction is rejected.
 const KEYS_MAX: usize = 100_000;
 /// The number of calls between two checks of the bucket count against `KEYS_MAX`.
 const COUNT_EVERY: u64 = 1_024;

@@ -23,8 +23,8 @@ use tonic::Status;
 
 use super::concurrency::{CALL_PAUSE, refuse};
 
-/// A response up to this size does not count against the byte limit. A call whose response may be large reserves this
-/// many bytes until the actual size is known.
+/// A response up to this size does not count against the limit on unsent response bytes. If a call may have a large
+/// response, this many bytes are reserved until the actual size is known.
 pub(crate) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The bytes reserved for a large response, and the connection that carries it.
@@ -92,7 +92,7 @@ async fn watch_for_stall(watch: StallMonitor, timeout: Duration, who: Arc<str>) 
     }
 }
 
-/// Keeps `held` alive until the bytes are sent or their call is dropped.
+/// Wraps `bytes` so that `held` is dropped together with them: after they are sent, or when the call is cancelled.
 pub(crate) fn tie<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
     Bytes::from_owner(GuardedBytes { bytes, _held: held })
 }

@@ -201,7 +201,7 @@ async fn unlisted(ctx: &HandlerContext, request: Request, next: Next) -> Respons
     }
 }
 
-/// The key that a call's permit counts against: its principal, or an unauthenticated caller's address.
+/// The key for the per-caller concurrency limit: the caller's principal, or its address if it is unauthenticated.
 fn holder(caller: &Caller) -> Arc<str> {
     match caller.spiffe() {
         Some(_) => caller.id().clone(),
@@ -258,9 +258,9 @@ async fn admit(
     Ok((call, permit))
 }
 
-/// Rejects any request that is not gRPC, to prevent CSRF. A cross-origin page can make a browser send a form or plain
-/// text without a CORS preflight, and the browser then presents the user's certificate. A request with the gRPC
-/// content type needs a preflight, and this server grants no preflights.
+/// Rejects any request that is not gRPC, to prevent CSRF. A page on another site can make a browser post a form or
+/// plain text to this server, with the user's certificate and without a CORS preflight. That page cannot send the gRPC
+/// content type, because doing so needs a preflight, and this server refuses all preflights.
 fn no_call(request: &Request) -> Option<StatusCode> {
     if request.method() != Method::POST {
         return Some(StatusCode::METHOD_NOT_ALLOWED);

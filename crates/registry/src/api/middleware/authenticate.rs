@@ -33,8 +33,8 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How often an open stream's credential is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Identifies the caller from this node's State, which needs no quorum. A caller with an enrolled certificate is
-/// already identified, so its call is returned unchanged.
+/// Identifies the caller by looking up its token or session in this node's State. A known credential therefore works
+/// without a quorum. A caller with a certificate from enrollment needs no lookup, so its call is returned unchanged.
 pub(super) async fn authenticate(
     ctx: &HandlerContext,
     mut call: AdmittedCall,
@@ -50,7 +50,7 @@ pub(super) async fn authenticate(
         // cannot lock out a valid caller at the same address.
         let address = network(call.caller.address.ip());
         ctx.counted(LimitClass::Join, ctx.rate_limits.check_address(address))?;
-        // Catch up, because the credential may have just been created through another node.
+        // Look again after a linearizable read, because the credential may have just been created through another node.
         let mut brief = call.clone();
         if ctx.node.consensus.leadership().borrow().leader.is_none() {
             brief.deadline = call.deadline.min(Instant::now() + ELECTION_WAIT);
@@ -63,8 +63,8 @@ pub(super) async fn authenticate(
     Ok(call)
 }
 
-/// Finds the owner of a credential. Succeeds even for a revoked or expired token, so that the later check that refuses
-/// the token can name it.
+/// Finds the owner of a credential. Succeeds even for a revoked or expired token. A later check refuses such a token,
+/// and the audit record of that refusal can then name the token.
 fn identify(state: &State, peer: &Caller, credential: &Credential) -> Option<Caller> {
     let (principal, secret_hash, at) = match credential {
         Credential::Token(text) => {

@@ -49,8 +49,8 @@ impl HandlerContext {
     /// Runs a call on the leader. If the leader changes or does not respond, retries until the deadline. The call may
     /// therefore run twice.
     ///
-    /// After a leader change, `is_done` is called with the new leader's id. `is_done` must return true if the purpose
-    /// of the call was to cause that change, as in a leadership transfer. The call then succeeds without a retry.
+    /// Some calls, such as a leadership transfer, are meant to change the leader. After a leader change, `is_done` is
+    /// therefore called with the new leader's id. If `is_done` returns true, the call succeeds without a retry.
     pub(crate) async fn at_leader<Q: Message, A: Message + Default>(
         &self,
         call: &AdmittedCall,
@@ -139,7 +139,7 @@ impl HandlerContext {
     }
 }
 
-/// Executes, on the leader, calls that other nodes forwarded.
+/// Runs on the leader, and executes the calls that other nodes forward to it.
 pub struct ForwardedCallExecutor {
     cluster: ClusterHandler,
 }

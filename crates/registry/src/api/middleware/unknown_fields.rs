@@ -57,8 +57,8 @@ fn first_unknown(rpc: Rpc, message: &[u8]) -> Option<String> {
     search(descriptors::request(rpc), message, DEPTH_MAX).unwrap_or_default()
 }
 
-/// Scans the bytes in place. Decoding a `DynamicMessage` would allocate for every element of an untrusted request, and
-/// would drop the unknown fields of map entries.
+/// Searches the encoded bytes for an unknown field, without decoding them. Decoding into a `DynamicMessage` would
+/// allocate for every element of an untrusted request, and would drop the unknown fields of map entries.
 fn search(
     descriptor: &MessageDescriptor,
     mut bytes: &[u8],
@@ -115,7 +115,11 @@ mod tests {
     #[test]
     fn the_message_is_the_bytes_after_the_length_prefix() {
         assert_eq!(message(&[0, 0, 0, 0, 2, 7, 8]), Some(&[7, 8][..]));
-        assert_eq!(message(&[0, 0, 0, 0, 1, 7, 8]), Some(&[7][..]), "trailing bytes do not skip the check");
+        assert_eq!(
+            message(&[0, 0, 0, 0, 1, 7, 8]),
+            Some(&[7][..]),
+            "the message is found despite trailing bytes"
+        );
         for odd in [&[0, 0, 0, 0, 3, 7, 8][..], &[1, 0, 0, 0, 2, 7, 8], &[0, 0, 0, 0], &[]] {
             assert_eq!(message(odd), None, "{odd:?}");
         }

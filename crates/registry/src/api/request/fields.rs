@@ -19,7 +19,8 @@ const SECRETS: [&str; 9] = [
     "other_secret_keys",
     "proof",
 ];
-/// The map fields. The caller chooses their keys, so a key must not be mistaken for one of the field names above.
+/// The fields that are maps. `visit` does not look inside them, because the caller chooses their keys, and a key such
+/// as `token` is not a field name.
 const MAPS: [&str; 3] = ["labels", "settings", "database_settings"];
 const SHOWN_BYTES_MAX: usize = 8 << 10;
 

@@ -6,8 +6,8 @@ use reeve_domain::{RequestId, Stamp, digest};
 use reeve_proto::{CanonicalRequest, Rpc};
 use uuid::Uuid;
 
-/// The maximum age of a request id that contains a timestamp. This is one hour less than the day for which responses
-/// are kept, because the timestamp comes from the caller's clock, which may be an hour off.
+/// The maximum age of a request id that contains a timestamp. Responses are kept for a day. This limit is one hour
+/// shorter, because the timestamp comes from the caller's clock, which may be an hour off.
 const AGE_MAX_MS: u64 = REMEMBER_MS - 3_600_000;
 
 /// Builds the key under which a write's response is stored. Every write needs a key.

@@ -1,4 +1,4 @@
-//! Looks up the tenant that a request names. A tenant that the caller may not see is reported as not found.
+//! Looks up the tenant that a request refers to. A tenant that the caller may not see is reported as not found.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(crate) fn check_short_text(field: &str, text: &str) -> Result<(), BadField> 
     }
 }
 
-/// The tenant that an id or slug names.
+/// Finds a tenant by its id or slug.
 pub(crate) fn tenant<'a>(
     state: &'a State,
     grant: &RoleGrant<'_>,
@@ -57,8 +57,8 @@ pub(crate) async fn permit_for(
     Ok((id, permit))
 }
 
-/// Returns the value for a command's `confirm` field, in which the caller must repeat the tenant's slug. If a dry run
-/// leaves the field empty, returns the slug.
+/// Returns the value for a command's `confirm` field, in which the caller must repeat the tenant's slug. The value is
+/// normally `given`. In a dry run, `given` may be empty, and the slug is then filled in.
 pub(crate) fn confirmation(state: &State, tenant: &TenantId, given: String, is_dry_run: bool) -> String {
     match deleted::slug_of(state, tenant) {
         Ok(slug) if is_dry_run && given.is_empty() => slug.to_string(),

@@ -64,7 +64,7 @@ pub(crate) fn sha256(field: &str, bytes: &[u8]) -> Result<Option<Hash>, BadField
     given.transpose().map_err(|_| BadField::new(field, why))
 }
 
-/// Parses a login slot's letter. Empty means the active login.
+/// Parses the letter (`a` or `b`) that selects one of a tenant's two logins. An empty text means the active login.
 pub(crate) fn slot(text: &str) -> Result<Option<Slot>, BadField> {
     match text {
         "" => Ok(None),
@@ -99,8 +99,8 @@ pub(crate) fn csr(field: &str, pem: &str) -> Result<(), BadField> {
     if pem.len() > CSR_BYTES_MAX {
         return Err(BadField::new(field, "must be a PEM certificate request of at most 8 KiB"));
     }
-    // Reject an invalid certificate request here. By the time the certificate is signed, the join token has already
-    // been used up.
+    // Reject an invalid certificate request early. Signing would reject it too, but only after the caller's
+    // single-use join token has been spent.
     ca::check_request(pem).map_err(|error| BadField::new(field, error))
 }
 
@@ -135,8 +135,8 @@ pub(crate) fn etag(field: &str, text: String) -> Result<String, BadField> {
     }
 }
 
-/// Checks that the request's `confirm` field names the target of the action. This is required for actions that are
-/// irreversible or affect many tenants. A dry run may leave the field empty.
+/// Checks that the request's `confirm` field repeats the name of the action's target. Actions that are irreversible or
+/// affect many tenants require this confirmation. A dry run may leave the field empty.
 pub(crate) fn confirmed(given: &str, wanted: &str, what: &str, is_dry_run: bool) -> Result<(), Status> {
     match given == wanted || (is_dry_run && given.is_empty()) {
         true => Ok(()),

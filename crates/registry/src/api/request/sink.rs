@@ -1,5 +1,5 @@
-//! Parses a sink's URL and credentials, and separates the parts that are safe to show from the parts that may be
-//! secret. Errors never quote the URL or the credentials.
+//! Parses the URL and credentials of a sink, the target of a change stream or webhook. Separates the parts that are
+//! safe to show from the parts that may be secret. Errors never quote the URL or the credentials.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -61,7 +61,7 @@ impl AccessService for AccessHandler {
             return Err(status::odd_answer("a join token"));
         };
         let minted = answered.state.tokens.get(id);
-        // A dry run's token is not stored and cannot be redeemed, so none is returned.
+        // A dry run returns an empty token, because the generated token was not stored and cannot be redeemed.
         let token = match wire.validate_only {
             true => String::new(),
             false => token.to_string(),

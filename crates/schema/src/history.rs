@@ -132,9 +132,9 @@ pub fn record(setup: &Setup, migration: &Migration, took: Duration) -> Option<St
                 i64::try_from(took.as_nanos()).unwrap_or(i64::MAX),
             )
         }
-        // golang-migrate's table holds only one version. A file from a branch that was merged late may have a lower
-        // number than that version. In that case keep the higher version, or golang-migrate would run the later files
-        // again.
+        // golang-migrate's table holds only one version. A file from a Git branch that was merged late may have a
+        // lower number than the recorded version. In that case keep the recorded version. Otherwise golang-migrate
+        // would run the later files again.
         Layout::GolangMigrate => format!(
             "DELETE FROM {table} WHERE version <= {version} OR dirty; \
              INSERT INTO {table} (version, dirty) SELECT {version}, false WHERE NOT EXISTS (SELECT FROM {table})",

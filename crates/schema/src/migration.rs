@@ -29,7 +29,7 @@ pub struct Migration {
     /// Whether there is a down script, separate or as a section of `file`.
     pub has_down: bool,
     pub up: Script,
-    /// If a later push replaced this version's text with a repaired text, these are the checksums of the earlier texts.
+    /// The checksums of this version's earlier texts. A later push can replace a version's text to repair it.
     pub former_checksums: Vec<String>,
     /// If the migration belongs to an additional history (`--history SCHEMA=DIR`), this is that history's schema. The
     /// migration's name and paths then begin with `SCHEMA/`.
@@ -133,7 +133,8 @@ fn halves(layout: Layout, file: &File) -> Result<UpDownSections<'_>, Error> {
     let markers = match layout {
         Layout::Dbmate => Some(Markers::Dbmate),
         Layout::Goose => Some(Markers::Goose),
-        // In a real dump, a line that looks like a marker is part of a function body or of table data.
+        // A marker is a comment such as `-- migrate:up`. In pg_dump's output, a line that looks like a marker is
+        // really part of a function body or of table data.
         Layout::Dump if file.has_dump_header() => None,
         // These files may have been written for a tool that uses markers. If the markers were ignored, the down section
         // would run right after the up section.

@@ -17,7 +17,7 @@ pub enum Role {
     Reader,
     /// The role that runs the migrations and owns the objects.
     Owner,
-    /// For a role that the tenant does not need. Privileges that are granted to it reach no client.
+    /// For a role name that the tenant does not need. A grant to that name gives no client any privilege.
     None,
 }
 

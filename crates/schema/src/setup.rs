@@ -84,7 +84,7 @@ impl Setup {
             .map(|schema| (schema, self.of_history(schema)))
     }
 
-    /// The tables of all histories, as SQL.
+    /// The qualified names of all history tables, as SQL.
     pub fn history_tables(&self) -> Vec<String> {
         self.each_history().filter_map(|(_, own)| own.history_table()).collect()
     }
@@ -133,8 +133,8 @@ impl Setup {
         (!statements.is_empty()).then(|| statements.join("; "))
     }
 
-    /// Reeve creates some schemas before a file runs. If the file has a `CREATE SCHEMA` for such a schema, this allows
-    /// the statement to fail.
+    /// Reeve creates some schemas before a file runs, so the file's own `CREATE SCHEMA` for such a schema would fail.
+    /// This method marks those statements as optional, so that their failure is ignored.
     pub fn allow_existing_schemas(&self, migration: &mut Migration) {
         let history = self.history_names().map(|(schema, _)| schema);
         let created = self.search_path.iter().chain(&self.histories).map(String::as_str).chain(history);

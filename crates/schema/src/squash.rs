@@ -30,8 +30,9 @@ pub struct Squash<'a> {
     pub versions: Vec<&'a Migration>,
 }
 
-/// Plans the squash if the folder has a baseline. A Flyway baseline is recognised by its name, and an Atlas checkpoint
-/// by its directive. Otherwise the first file is a baseline only if `is_asked` is true (`--squash`).
+/// Plans the squash if the folder has a baseline. A Flyway baseline is recognised by its name. Atlas calls a baseline
+/// a checkpoint, and marks it with a comment. In any other case, the first file counts as a baseline only if the user
+/// passed `--squash` (`is_asked`).
 ///
 /// `stood_for` names the versions that the channel's current `baseline` replaces.
 pub fn plan<'a>(
@@ -70,10 +71,11 @@ pub fn plan<'a>(
     }
     let is_kept = |stored: &Stored<'_>| rest.iter().any(|version| version.name == stored.name);
     let first_kept = versions.iter().position(is_kept).unwrap_or(versions.len());
-    // The versions before `first_kept` are squashed. A version from a branch that was merged late can come after
-    // `first_kept` in the channel, although its name sorts earlier. If the folder lacks such a version, it counts as
-    // squashed too. If the folder lacks any other version, the Git checkout is outdated, and the registry refuses the
-    // push.
+    // `first_kept` is the channel's first version that is still in the folder. All versions before it are squashed.
+    //
+    // A version from a Git branch that was merged late can come after `first_kept` in the channel, although its name
+    // sorts earlier. Such a version also counts as squashed if the folder lacks it. If the folder lacks any other
+    // version, the Git checkout is outdated, and the registry refuses the push.
     let is_merged_late = |stored: &Stored<'_>| {
         folder.layout.allows_out_of_order() && !is_kept(stored) && stored.name < versions[first_kept].name
     };
@@ -90,8 +92,8 @@ pub fn plan<'a>(
     Ok(Some(Squash { baseline: first, stands_for, versions: rest.iter().collect() }))
 }
 
-/// Plans the squash for an Atlas checkpoint. Even a first push stores the files before the checkpoint, because an
-/// imported database may not have run them all.
+/// Plans the squash for an Atlas checkpoint. The files that precede the checkpoint are stored even in a new channel,
+/// because an imported database may still have to run some of those files.
 fn of_atlas<'a>(
     folder: &'a Folder,
     stored: &[Stored<'_>],

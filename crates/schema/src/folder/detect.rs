@@ -64,13 +64,14 @@ pub(super) fn detect(root: &Path, entries: &[Entry], warnings: &mut Vec<String>)
 
 /// Refuses a guessed layout if it would leave out most of the folder's scripts.
 pub(super) fn check_guess(root: &Path, entries: &[Entry], plan: &Plan) -> Result<(), Error> {
-    // These layouts list their files explicitly, or refuse a file that they do not recognise.
+    // These layouts cannot leave out scripts by accident. They either list their files explicitly, or refuse a file
+    // that they do not recognise.
     if matches!(plan.layout, Layout::Manifest | Layout::Drizzle | Layout::Flyway | Layout::Atlas) {
         return Ok(());
     }
     let used: HashSet<&str> = plan.entries().map(|entry| entry.path.as_str()).collect();
-    // A single SQL file among source code files is not a dump, because the migrations are then written in code. To
-    // refuse such a folder, count the code files as scripts too.
+    // A folder with one SQL file is guessed to be a dump. If the folder mostly holds source code, its migrations are
+    // probably written in code instead. To refuse such a folder, count the code files as scripts too.
     let is_script =
         |entry: &&Entry| entry.stem().is_some() || (plan.layout == Layout::Dump && tools::is_code(entry));
     let scripts = entries.iter().filter(is_script);

@@ -49,11 +49,12 @@ impl Folder {
         Ok(())
     }
 
-    /// Moves the versions that are already pushed to the front, in the channel's order. The list starts out grouped by
-    /// history, so without this move a new version of one history would come before the pushed versions of the next
-    /// history.
+    /// Reorders `versions` so that the list starts with the versions in `pushed`, which the channel already has. The
+    /// list is initially grouped by history. Without reordering, a new version of one history would come before the
+    /// pushed versions of the next history.
     ///
-    /// A new version that sorts before a pushed version of its own history stays before that version.
+    /// There is one exception. If a new version sorts before a pushed version of the same history, the new version
+    /// stays in front.
     pub fn follow_order(&mut self, pushed: &[&str]) {
         if self.versions.iter().all(|one| one.history.is_none()) {
             return;

@@ -36,8 +36,8 @@ pub struct Folder {
     pub seeds: Vec<Migration>,
     /// A script that runs before the first version. It is read and recorded in the same way as a seed.
     pub bootstrap: Option<Migration>,
-    /// The versions that a baseline or checkpoint replaces, with their names. They are needed only if the channel was
-    /// created before the baseline.
+    /// The versions that a Flyway baseline or an Atlas checkpoint replaces, with their names. These versions are
+    /// needed only if the channel was created before that file was added.
     pub squashed: Vec<(String, Result<Migration, Error>)>,
     /// `channel` in versions.toml.
     pub manifest_channel: Option<String>,
@@ -58,7 +58,7 @@ pub struct Options {
     /// Treats `${...}` in a Flyway file as plain text instead of a placeholder.
     pub no_placeholders: bool,
     pub roles: RoleMap,
-    /// An SQL file.
+    /// An SQL file that runs before the first version.
     pub bootstrap: Option<PathBuf>,
     /// Additional folders of the same tool, each with the schema that holds its objects and its history table.
     pub histories: Vec<(String, PathBuf)>,
@@ -136,7 +136,7 @@ impl Planned {
         Planned { kind, name, up, down: None, sha256: None, note: None }
     }
 
-    /// Plans a file whose migration is named after its path.
+    /// Plans a migration that has no down script. The migration's name is the file's path without `.sql`.
     fn whole_file(kind: Kind, entry: Entry) -> Planned {
         let name = without_suffix(&entry.path, ".sql").filter(|name| !name.is_empty()).unwrap_or(&entry.path);
         Planned::new(kind, name.to_owned(), entry)
@@ -361,8 +361,8 @@ impl Plan {
     fn file(&self, entry: &Entry, planned: &Planned, options: &Options) -> Result<File, Error> {
         let mut file = entry.read()?;
         if let Some((key, value)) = &planned.note {
-            // Validate the text before attaching the note. The check for CR-only line endings refuses only a file
-            // that has no LF, and the note adds LFs.
+            // Validate the text before attaching the note. `text()` detects CR-only line endings by the absence of
+            // any LF, so the LFs in the note would hide the problem.
             if entry.location == planned.up.location {
                 file.text()?;
             }

@@ -252,8 +252,8 @@ pub(super) fn dump(entries: &[Entry], plan: &mut Plan) -> Result<(), Error> {
     let top = || entries.iter().filter(|entry| !entry.is_nested());
     let mut dumps: Vec<&Entry> = top().filter(|entry| entry.stem().is_some()).collect();
     if dumps.is_empty() {
-        // Select archives too, although Reeve cannot run them. Reading an archive fails with an error that tells the
-        // user how to convert it.
+        // There is no `.sql` file, so look for pg_dump archives. Reeve cannot run an archive, but reading it fails
+        // with an error that tells the user how to convert it.
         let endings =
             [".dump", ".dmp", ".backup", ".pgdump", ".psql", ".pgsql", ".tar", ".sql.gz", "toc.dat"];
         dumps.extend(

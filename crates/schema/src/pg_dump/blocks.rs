@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_data_must_end_where_its_stream_does() {
+    fn a_truncated_stream_or_trailing_bytes_are_an_error() {
         let rows = b"1\tLan\n".repeat(BUFFER_BYTES);
         let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::default());
         zlib.write_all(&rows).unwrap();

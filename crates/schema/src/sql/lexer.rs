@@ -210,8 +210,8 @@ fn escape_string(rest: &[u8], open: usize) -> Option<usize> {
     }
 }
 
-/// If a string continues on a later line, returns the length of the gap, including the next opening quote. The gap
-/// must contain a line break, and may contain only white space and `--` comments.
+/// SQL joins two quoted strings if only white space and `--` comments lie between them, with at least one line break.
+/// If `rest` starts with such a gap, this function returns the gap's length, including the next opening quote.
 fn continuation(rest: &[u8]) -> Option<usize> {
     let (mut at, mut has_newline) = (0, false);
     loop {

@@ -35,12 +35,13 @@ pub struct Script {
     /// has its own BEGIN and COMMIT, or has a statement that cannot run in a transaction.
     ///
     /// The exception is a script that is exactly one `BEGIN ... COMMIT` block. Then the field is true, and the BEGIN
-    /// and COMMIT are removed from `statements`. A BEGIN with transaction modes is replaced by `SET TRANSACTION`.
+    /// and COMMIT are removed from `statements`. If that BEGIN has options such as `ISOLATION LEVEL`, it is replaced
+    /// by `SET TRANSACTION`.
     pub in_transaction: bool,
     /// Whether Reeve must not commit partway through the script. True if the script is one `BEGIN ... COMMIT` block,
     /// or has a statement such as `SET LOCAL` whose effect lasts only until the next commit.
     pub must_be_atomic: bool,
-    /// Notes from the role mapping, each with its line number.
+    /// Warnings from replacing the file's role names with the tenant's roles. Each warning has a line number.
     pub role_notes: Vec<(u32, RoleNote)>,
 }
 

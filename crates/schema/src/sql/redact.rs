@@ -38,7 +38,8 @@ pub fn redact(statement: &str, is_known: impl Fn(&str) -> bool) -> String {
     out.trim().to_owned()
 }
 
-/// The first token. White space is returned as a comment, and a prefix such as the E of E'…' as a separate word.
+/// The first token. White space is returned as a comment. A string prefix, such as the E of E'…', is returned as a
+/// separate word.
 fn first_token(sql: &str) -> (Class, &str) {
     let mut lexer = Lexer::new(sql);
     // Lex `0xFF` and `$1` as single tokens.
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_literal_comment_or_unknown_name_is_left() {
+    fn literals_comments_and_unknown_names_are_removed() {
         let mut known = Allowlist::default();
         known.add_names(["a1", "b 2", "t", "x", "n", "h", "a$b", "tên", "a\u{1b}[2J\u{202e}"]);
         let redacted = |statement: &str| redact(statement, |token| known.allows_token(token));

@@ -111,7 +111,8 @@ pub(super) fn is_copy_in(words: KeywordMatcher<'_>) -> bool {
     words.after(&["copy"]).and_then(|rest| rest.find(&["from"])?.after_any(&["stdin", "stdout"])).is_some()
 }
 
-/// Whether this is a `DROP ... IF EXISTS` for a type of object that migrations cannot create.
+/// Whether this is a `DROP ... IF EXISTS` for a type of object that migrations cannot create. Such a statement is
+/// harmless, because no migration can have created the object.
 fn is_harmless_drop(words: KeywordMatcher<'_>) -> bool {
     words.after(&["drop"]).is_some_and(|rest| {
         rest.has(&["if", "exists"])

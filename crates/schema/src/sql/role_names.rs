@@ -15,7 +15,7 @@ const VERBS: [&str; 7] = ["grant", "revoke", "create", "alter", "drop", "set", "
 /// The object types that the application's role can own. A restore preserves ownership only for these types, and gives
 /// all other objects to the tenant's owner role.
 const OWNABLE: [&str; 6] = ["table", "sequence", "view", "function", "procedure", "aggregate"];
-/// If a `DO` block contains one of these substrings, the block's string literals may be role names.
+/// A `DO` block that contains one of these substrings works with roles, so its string literals may be role names.
 const LOOKS_UP_ROLES: [&str; 8] =
     ["pg_roles", "pg_user", "pg_authid", "regrole", "_privilege(", "'grant ", "'revoke ", "'create policy "];
 
@@ -32,11 +32,13 @@ pub struct Mapped {
 }
 
 /// A reason why a statement's effect differs from what is written.
+///
+/// "Automatic grants" are the privileges that Reeve gives the application's role on every new object by default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleNote {
     /// The statement is skipped, because it creates or changes a role, or grants membership or database privileges.
     Skipped,
-    /// The statement lets the application or the reader create objects.
+    /// The statement lets the application's role or the read-only role create objects.
     GrantsCreate,
     /// The statement gives the application only some privileges on a table, but automatic grants add the remaining
     /// privileges.
@@ -49,8 +51,8 @@ pub enum RoleNote {
     RevokesColumn,
     /// The statement mentions this mapped role name in text that is not rewritten, such as a function's body.
     NameInText(String),
-    /// The statement asks for this role to own a view or function. Reeve gives the object to the tenant's owner role
-    /// instead, so the object runs with more privileges than intended.
+    /// The statement makes the named role the owner of a view or function. Reeve gives the object to the tenant's
+    /// owner role instead, so the object runs with more privileges than intended.
     WiderOwner(String),
     /// A `DO` block names this role, which is not mapped.
     Unmapped(String),

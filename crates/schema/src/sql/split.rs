@@ -74,7 +74,7 @@ impl<'a> Splitter<'a> {
                                 && KeywordMatcher(&outer).creates_routine(),
                         );
                     } else if follows(".") || follows("as") {
-                        // A column may be called "end" or "case" here.
+                        // After a dot or AS, the words "end" and "case" are column names, not keywords.
                     } else if token.is("case") {
                         blocks += 1;
                     } else if token.is("end") {

@@ -1,4 +1,5 @@
-//! Runs the Squawk linter. The input's size is limited, because Squawk's parser recurses without a limit of its own.
+//! Runs the Squawk linter. This module limits the size of the input, because Squawk's parser has no recursion limit
+//! and could overflow the stack.
 
 use std::collections::BTreeSet;
 use std::thread;

@@ -15,7 +15,8 @@ pub(super) struct Transactions {
     open: Option<u32>,
     /// How many statements begin or end a transaction.
     controls: usize,
-    /// If the first statement is a BEGIN, this holds its transaction modes, which may be an empty string.
+    /// Set if the first statement is a BEGIN. It holds the BEGIN's options, such as an isolation level, and may be
+    /// empty.
     leading_begin: Option<String>,
     ends_with_commit: bool,
     /// The script has a COMMIT or ROLLBACK without a matching BEGIN. Such a statement ends the transaction that the

@@ -106,8 +106,8 @@ impl Statement {
         rest.is_some_and(|query| query.skip(&["("]).after_any(&["select", "table", "with"]).is_some())
     }
 
-    /// Whether the statement defines a routine or fills a materialized view. Such an object stores a query that also
-    /// runs later, as the object's owner.
+    /// Whether the statement defines a routine or fills a materialized view. Such an object stores a query that can
+    /// run again later with the privileges of the object's owner.
     pub fn stores_query(&self) -> bool {
         let tokens = self.leading_words();
         let words = KeywordMatcher(&tokens);

@@ -38,8 +38,8 @@ fn check(found: Result<std::collections::BTreeSet<u32>, Mismatch>, expected: &st
 fn each_history_table_is_read_by_the_rules_of_its_tool() {
     use Layout::*;
     let (numbered, flyway, from_b2) = ("1_a 2_b 3_c", "V1__a V2__b V3__c", "B2__all V3__c");
-    // The second field lists the channel's versions. A slash is followed by the name of the channel's baseline, and by
-    // how many versions that baseline replaces.
+    // Each case has the layout, the channel's versions, the history rows and the expected result. In the channel's
+    // versions, `a b c / all 2` means that the baseline file `all` replaces the first two versions.
     let cases = [
         (Prisma, "a c b", "a b c", "[1, 2, 3]"),
         (Prisma, "a b c", "a c", "[1, 3]"),
@@ -79,7 +79,8 @@ fn each_history_table_is_read_by_the_rules_of_its_tool() {
         // V2 was merged after the baseline's file was written.
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline::all:B3__all.sql", "[1, 2]"),
         (Flyway, "V1__a V3__c V2__b / B3__all 2", "3:baseline", "[1, 2, 3]"),
-        // A different migration uses the same number. 78787420 is the checksum of the channel's files.
+        // In these cases, a row may record a different migration under the same version number. 78787420 is the
+        // checksum of each file in the channel.
         (Flyway, flyway, "1 2:applied:1:fix", "is named fix, but the channel's is V2__b"),
         (Flyway, flyway, "1 2:applied:1:b:V2__fix.sql", "is named V2__fix.sql, but"),
         (Flyway, flyway, "1 2:applied:1:b:old/V02__b.sql", "[1, 2]"),
@@ -184,7 +185,8 @@ fn a_squash_replaces_the_oldest_versions_that_the_folder_lacks() {
     let files: Files<'_> = &[("0_all/migration.sql", "SELECT 0;"), ("3_c/migration.sql", "SELECT 1;")];
     let folder = read(files).unwrap();
     assert_eq!(squashed("1_a 3_c", &folder, false).unwrap(), "");
-    // 2_b was merged late. 4_d is newer than the checkout.
+    // The folder lacks both 2_b and 4_d. 2_b was merged late and counts as squashed. 4_d is newer than the folder's
+    // files, so it is not squashed.
     assert_eq!(squashed("1_a 3_c 2_b 4_d", &folder, true).unwrap(), "0_all = 1_a 2_b + 3_c");
     assert_eq!(squashed("0_all 1_a", &folder, true).unwrap(), "0_all = 0_all 1_a + 3_c");
     assert_refused(squashed("3_c", &folder, true), "squashes nothing");
@@ -192,7 +194,7 @@ fn a_squash_replaces_the_oldest_versions_that_the_folder_lacks() {
 }
 
 #[test]
-fn numbered_files_follow_a_dump() {
+fn numbered_files_run_after_a_dump() {
     let read_as_dump = |paths: &[&str]| {
         let files: Vec<_> = paths.iter().map(|path| (*path, "SELECT 1;")).collect();
         let options = reeve_schema::Options { layout: Some(Layout::Dump), ..Default::default() };

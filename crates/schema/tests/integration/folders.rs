@@ -68,7 +68,7 @@ fn marker_comments_distinguish_layouts_that_use_the_same_file_names() {
     }
 }
 
-/// The guess takes project files such as Cargo.toml into account, and is reported in a warning.
+/// Reeve guesses the layout from project files such as Cargo.toml too, and reports its guess in a warning.
 #[test]
 fn a_guessed_layout_can_be_overridden() {
     for (project, name, layout) in [
@@ -167,7 +167,7 @@ fn a_dump_can_be_given_as_a_file_instead_of_a_folder() {
 }
 
 #[test]
-fn links_are_followed_once() {
+fn symbolic_links_are_followed_without_listing_a_file_twice() {
     // Kubernetes creates such links when it mounts a ConfigMap.
     let root = folder_with(&with_sql(&["..2024/V1__a.sql", "..2024/sub/V2__b.sql"]));
     for (target, link) in

@@ -9,7 +9,7 @@ use crate::{file, read};
 const TOOK: Duration = Duration::from_millis(7);
 
 #[test]
-fn each_tool_gets_its_own_values_and_checksum() {
+fn a_history_row_has_the_values_and_checksum_that_its_tool_expects() {
     // The checksums are the published test vectors for "abc" (SHA-2) and "123456789" (CRC-32, 0xCBF43926).
     for (layout, kind, name, text, expected) in [
         (

@@ -206,8 +206,8 @@ proptest! {
                 .flat_map(|one| [&one.file].into_iter().chain(&one.down_file))
                 .map(|file| file.path.as_str())
                 .collect();
-            // A Flyway baseline replaces the earlier files. The warning about it gives only their number, not their
-            // names.
+            // Skip folders with a Flyway baseline. The baseline replaces earlier files, and the warning counts those
+            // files without naming them.
             let has_baseline = folder.layout == Layout::Flyway && paths.contains("B2__a.sql");
             for path in paths.iter().filter(|path| path.ends_with(".sql") && !has_baseline) {
                 let is_named = folder.warnings.iter().any(|warning| warning.starts_with(*path));

@@ -13,7 +13,7 @@ fn sql(script: &Script) -> Vec<&str> {
 }
 
 #[test]
-fn a_statement_ends_only_at_its_own_semicolon() {
+fn a_semicolon_inside_a_statement_does_not_end_it() {
     for statement in [
         "SELECT 'a;''b;'",
         r"SELECT 'a\'",

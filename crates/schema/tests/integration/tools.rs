@@ -1,5 +1,5 @@
-//! Tests the rules that are specific to Drizzle, Diesel, Supabase and Flyway. Also tests when a guessed layout is
-//! refused, and how the objects that a down script drops are listed.
+//! Tests the rules that are specific to Drizzle, Diesel, Supabase and Flyway. Also tests the refusal of a guessed
+//! layout, and the listing of dropped objects.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ fn supabase_skips_an_old_first_file_named_init() {
 }
 
 #[test]
-fn supabase_skips_privileges_of_its_own_roles() {
+fn grants_to_supabase_platform_roles_are_skipped() {
     let sql = "create table t (); alter table t owner to \"postgres\"; grant all on table t to anon, service_role; \
                alter default privileges for role supabase_admin grant all on tables to anon; grant select on t to public";
     let root = folder_with(&[
@@ -314,7 +314,7 @@ fn a_folder_that_needs_its_own_tool_is_refused_with_instructions() {
 }
 
 #[test]
-fn a_generated_comment_is_not_a_down_script() {
+fn a_down_script_with_only_a_generated_comment_is_ignored() {
     for (down, has_down) in [
         ("-- Could not auto-generate a down migration.\n-- UPDATE t SET a = 1;\n", false),
         ("-- Could not auto-generate a down migration.\nDROP TABLE t;\n", true),

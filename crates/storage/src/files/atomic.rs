@@ -27,7 +27,7 @@ pub enum Durability {
     None,
 }
 
-/// One replacement of a file. Readers see the old content or the new, never a part of either.
+/// A builder that replaces a file atomically. Readers see either the complete old content or the complete new content.
 ///
 /// By default the file has mode 0600, belongs to this process's user, and is written as `<path>.tmp` with full
 /// durability. A symbolic link at the path or at the temporary path is replaced, not followed.
@@ -54,7 +54,8 @@ impl<'a> AtomicWrite<'a> {
         }
     }
 
-    /// Names the temporary file, in the same folder. Writers that run at the same time need different names.
+    /// Sets the path of the temporary file, which must be in the same folder as the target file. Concurrent writers
+    /// need different temporary paths.
     pub fn temporary(self, temporary: PathBuf) -> Self {
         AtomicWrite { temporary, ..self }
     }

@@ -14,7 +14,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// Preallocates space after the end of a file, so that appends succeed even if the disk fills up.
 ///
-/// Fails if more space is needed and the disk is nearly full. This leaves the last free space for other files.
+/// Fails instead of preallocating if the disk is nearly full, so that the last free space remains for other files.
 pub fn hold_ahead(file: &File) -> io::Result<()> {
     let about = file.metadata()?;
     if about.blocks() * BLOCK_BYTES >= about.len() + AHEAD_BYTES / 2 {
@@ -33,8 +33,8 @@ pub fn hold_ahead(file: &File) -> io::Result<()> {
 
 /// Drops a file's pages from the page cache, so that reads return what is on disk.
 ///
-/// After a failed sync, the kernel marks the unwritten pages as clean and keeps them cached. A restarted process would
-/// read them and assume that they are on disk.
+/// After a failed sync, the kernel marks the unwritten pages as clean and keeps them cached. Unless those pages are
+/// dropped, a restarted process reads them and assumes that they are on disk.
 pub fn forget_cached(file: &File) {
     if let Err(error) = fadvise(file, 0, None, Advice::DontNeed) {
         tracing::warn!(%error, "cannot drop a file from the page cache; until the machine reboots, reads \

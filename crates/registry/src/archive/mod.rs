@@ -1,4 +1,5 @@
-//! Stores the history that State does not retain: every audit record, finished operation and event.
+//! The archive stores the history that the replicated `State` does not retain: every audit record, finished operation
+//! and event.
 //!
 //! ```text
 //! apply ─► write (a queue, its own thread) ─► store (file + sled, encrypted)   flush_durable before each snapshot
@@ -12,7 +13,7 @@
 //! that were not recorded, `check` reads the whole archive. The check runs after the archive is opened, and then
 //! periodically.
 //!
-//! On opening, the store reads everything that was written since the previous opening. That can be slow, so a large
+//! Opening the store reads everything that was written since the store was last opened. That can be slow, so a large
 //! store is opened in the background.
 
 pub mod backfill;
@@ -58,7 +59,7 @@ use reeve_consensus::damage::{DamageList, chain};
 
 /// How many batches of applied changes may wait to be written. A full queue blocks the state machine.
 const QUEUE_MAX: usize = 8_192;
-/// A store up to this size is not opened in the background, because opening it takes less time than an election.
+/// A store up to this size opens faster than a Raft election, so there is no need to open it in the background.
 const SMALL_BYTES_MAX: u64 = 32 << 20;
 /// The maximum number of records or changes in one response.
 pub const LIMIT_MAX: usize = 1_000;
@@ -81,20 +82,20 @@ struct Shared {
     /// Set when the store has been opened.
     store: OnceLock<ArcSwap<Store>>,
     opened: CancellationToken,
-    /// The number of changes submitted. `written` counts those that have reached the store.
+    /// The number of changes submitted. `written` is the number of changes that have reached the store.
     queued: AtomicU64,
     written: AtomicU64,
-    /// Set if the last write failed. Its changes are retried with the next write.
+    /// Set if the last write failed. The unwritten changes are retried with the next write.
     is_behind: AtomicBool,
-    /// Set while changes that were fetched to fill a gap are not flushed yet. They are not in this node's log, so a
-    /// crash would lose them.
+    /// Set while the store has unflushed changes that were fetched from a peer. These changes are not in this node's
+    /// Raft log, so a crash would lose them.
     owes_flush: AtomicBool,
     /// The number of calls to `reach` whose gaps the store has not recorded yet.
     reaching: AtomicU64,
     /// The highest cluster version passed to `reach`.
     version: AtomicU32,
-    /// Returns the published State. That State has the last sequence number of each audit shard. The archive must hold
-    /// every record up to that number.
+    /// A function that returns the node's current `State`. The `State` has the last sequence number of each audit
+    /// shard, and the archive must hold every record up to that number.
     heads: RwLock<Option<StateSource>>,
     missing: Notify,
     /// Notified when a read finds damage, or a gap that was not recorded.
@@ -253,8 +254,8 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// Returns a shard's records, starting at sequence `from`. If it returns fewer than `limit` records, there are no
-    /// more.
+    /// Returns up to `limit` audit records of a shard, starting at sequence `from`. A shorter result means that there
+    /// are no more records.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let head = self.shared.state().map(|s| s.heads.get(shard).map_or(0, |head| head.sequence));
         self.settle()?;
@@ -275,9 +276,9 @@ impl Archive {
     /// Looks up a finished operation that is no longer in the State.
     pub fn operation(&self, id: &OperationId) -> Result<Option<Operation>, ArchiveError> {
         self.settle()?;
-        // Check for gaps both before and after the lookup. The lookup may miss an operation that is in a gap, and the
-        // gap may be filled just afterwards. With only the second check, this function would then wrongly report that
-        // the operation does not exist.
+        // Check for gaps both before and after the lookup. Suppose that the operation is in a gap, and the gap is
+        // filled right after the lookup. Without the first check, this function would see neither the operation nor a
+        // gap, and would report that the operation does not exist.
         let (is_behind, was_whole) = (self.is_behind(), self.whole());
         match self.read(|store| store.operation(id))? {
             Some(operation) => Ok(Some(operation)),
@@ -287,8 +288,8 @@ impl Archive {
         }
     }
 
-    /// Returns the events of the revisions after `after`, in order. If it returns fewer than `limit` revisions, there
-    /// are no more.
+    /// Returns the events of up to `limit` revisions, in order, starting after revision `after`. A shorter result
+    /// means that there are no more revisions.
     pub fn events(&self, after: Revision, limit: usize) -> Result<Vec<RevisionEvents>, ArchiveError> {
         let changes = self.changes(after.next(), limit)?;
         Ok(changes.into_iter().map(|change| (change.revision, change.events)).collect())
@@ -298,7 +299,8 @@ impl Archive {
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let from = from.max(Revision(1));
         let limit = limit.min(LIMIT_MAX);
-        // If the range is already stored, read it without `settle`, which would make the writer end its batch early.
+        // If the range is already stored, skip `settle`. Calling `settle` would force the writer thread to end its
+        // current batch early.
         if self.is_open() && self.shared.store()?.holds(from.0, limit as u64) {
             let found = self.read(|store| store.changes(from, limit))?;
             if found.len() == limit {
@@ -336,9 +338,10 @@ impl Archive {
         self.settle().is_ok() && self.seems_whole()
     }
 
-    /// Like `is_whole`, but does not wait for pending writes. Once this function returns true, the peer that supplied
-    /// the fetched changes may be removed from the cluster. So it must never return true before those changes are on
-    /// disk.
+    /// Like `is_whole`, but does not wait for pending writes.
+    ///
+    /// This function must not return true until all changes fetched from peers are on disk. Once it returns true, the
+    /// peer that supplied the changes may be removed from the cluster.
     pub fn seems_whole(&self) -> bool {
         self.shared.reaching.load(Ordering::SeqCst) == 0
             && self.shared.store().is_ok_and(|store| store.gap().is_none())
@@ -346,7 +349,7 @@ impl Archive {
             && !self.shared.owes_flush.load(Ordering::SeqCst)
     }
 
-    /// Whether the last write failed. Its changes, and all later ones, wait in memory.
+    /// Whether the last write failed. If so, the unwritten changes and all later changes wait in memory.
     pub fn is_behind(&self) -> bool {
         self.shared.is_behind.load(Ordering::SeqCst)
     }
@@ -363,8 +366,8 @@ impl Archive {
         wait.recv().map_err(|_| ArchiveError::Stopped)?
     }
 
-    /// Waits until a read has found damage since the last call. The caller should then run a check to locate all the
-    /// damage.
+    /// Waits until a read finds damage. Returns at once if a read has found damage since the last call. The caller
+    /// should then run `check` to locate all the damage.
     pub async fn doubted(&self) {
         self.shared.doubted.notified().await;
     }

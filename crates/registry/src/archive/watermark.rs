@@ -36,7 +36,7 @@ pub(super) fn shut_out_earlier_programs(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Reads the watermark, which is 0 in a new archive. The inner error describes a checksum mismatch.
+/// Reads the watermark, which is 0 in a new archive. Returns `Ok(Err(message))` if the file's checksum is wrong.
 pub(super) fn read(dir: &Path) -> io::Result<Result<u64, String>> {
     let path = path(dir);
     let bytes = match fs::read(&path) {

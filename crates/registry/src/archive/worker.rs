@@ -24,8 +24,8 @@ use reeve_consensus::mutant::Mutant;
 /// The maximum number of changes to collect for one write.
 const BATCH_MAX: usize = 512;
 /// How long the thread waits for more changes, so that a batch fills complete blocks. The wait ends early if a reader
-/// needs the pending changes. Queuing another write does not wake the thread, so a write costs the state machine
-/// little.
+/// needs the pending changes. Queuing another write does not wake the thread, which keeps queuing cheap for the state
+/// machine.
 pub(super) const LINGER: Duration = Duration::from_millis(50);
 /// The pause between attempts to flush changes that were fetched from a peer. Without the pause, every read and write
 /// would retry a failed flush and log an error.
@@ -65,7 +65,7 @@ impl JobSender {
         JobSender { queue, bell: Unparker(thread) }
     }
 
-    /// Queues changes without ending the thread's wait for a full batch.
+    /// Queues changes. If the thread is waiting for its batch to fill, this call does not wake it.
     pub(super) fn write(&self, changes: Vec<Change>) -> Result<(), ArchiveError> {
         let handed = self.queue.send(Job::Write(changes));
         handed.map_err(|_| ArchiveError::Stopped)
@@ -184,8 +184,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Flushes fetched changes once no gap is left. A failed flush is retried by the first job that arrives at least
-    /// `AGAIN` later.
+    /// Flushes the changes that were fetched from peers, once all gaps are filled. If the flush fails, the thread
+    /// waits at least `AGAIN`, and then retries when the next job arrives.
     fn flush_fetched(&mut self) {
         if !self.shared.is_flush_due() || self.flush_failed.is_some_and(|at| at.elapsed() < AGAIN) {
             return;
@@ -284,9 +284,9 @@ impl Worker {
         if !Arc::ptr_eq(&before, broken) {
             return Ok(());
         }
-        // Do not replace a store whose disk has failed. The node stops on that failure, and replays the lost writes
-        // from the Raft log when it restarts. A new store would lack the changes that had already reached the disk,
-        // and would hide the failure.
+        // Do not replace a store whose disk has failed. A disk failure must stop the node, which replays the lost
+        // writes from the Raft log when it restarts. Replacing the store would hide the failure, and would discard
+        // the changes that had already reached the disk.
         broken.check_sound()?;
         let location = odd_file(&self.shared.dir);
         self.shared

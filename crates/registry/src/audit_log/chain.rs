@@ -26,8 +26,8 @@ const EVERY: Duration = Duration::from_secs(2);
 /// How often heads are committed. The interval is long, because each commit adds a record to the registry's audit log.
 const COMMIT_EVERY: Duration = Duration::from_secs(60);
 const PARALLEL_WRITES: usize = 16;
-/// The search for a chain's head skips entries that the registry did not write. This is the maximum number of entries
-/// to skip.
+/// How many of a chain's newest entries are examined to find its head. The search skips any entry that the registry
+/// did not write.
 const FOREIGN_MAX: usize = 64;
 
 /// The audit stores that hold the chains of one region's members.
@@ -149,8 +149,8 @@ pub(super) async fn append(
                 propose(node, Order::Break { member, detail }).await?;
             }
             let written = write(&stores.current, head.entry + 1, segment).await;
-            // After an error, forget the cached head, because the new entry may exist in the store anyway. The write
-            // may have succeeded despite the error, or a former leader may have written that entry.
+            // After an error, forget the cached head, so that the next call looks it up in the store. The entry may
+            // exist despite the error: either the write reached the store, or a former leader wrote the entry.
             head = written.inspect_err(|_| memory(node).member(member).head = None)?;
         }
         memory(node).member(member).note_stored(segment, head.clone());
@@ -264,7 +264,8 @@ pub(crate) async fn run(node: NodeContext, stop: CancellationToken) {
         loop {
             sleep(EVERY).await;
             if !node.consensus.is_leader() {
-                // `memory` resets its data in a new term, so this call frees what this node kept as the leader.
+                // Free the data that this node cached while it was the leader. Calling `memory` is enough, because it
+                // clears the data when the Raft term has changed.
                 drop(memory(&node));
                 continue;
             }

@@ -34,8 +34,8 @@ const STORE_TIME: Duration = Duration::from_secs(10);
 struct Progress {
     position: Position,
     committed: Instant,
-    /// Whether the position needs a commit. A batch that contains only `audit.*` records does not set this flag. Each
-    /// commit creates another `audit.*` record, so the commits would otherwise never end.
+    /// Whether the position needs a commit. A commit itself creates an `audit.*` record, which is then forwarded. To
+    /// avoid an endless cycle of commits, a batch with only `audit.*` records does not set this flag.
     is_dirty: bool,
     /// The member that was read last in the previous batch. The next batch starts with the following member, so that
     /// no member is starved.

@@ -15,8 +15,8 @@ use super::segment::Segment;
 use super::{chain, memory};
 use crate::{NodeContext, controllers};
 
-/// How long a call waits for the audit store. A slower write continues in the background, and is acknowledged in the
-/// member's next call.
+/// How long a call waits for its segments to reach the audit store. If the write takes longer, it continues in the
+/// background, and the response to the member's next call acknowledges the segments.
 const STORE_WAIT: Duration = Duration::from_secs(2);
 const SEGMENTS_MAX: usize = 64;
 const PROBLEMS_MAX: usize = 8;

@@ -1,5 +1,6 @@
 //! The audit data that the leader keeps in memory for one Raft term. For each group member, it keeps the latest
-//! report, the head (last entry) of the audit chain, and the segments that are not in the audit store yet.
+//! report, the head (last entry) of the audit chain, and the waiting segments. A segment is a signed batch of audit
+//! records. It waits in memory until it is written to the audit store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

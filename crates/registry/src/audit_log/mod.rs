@@ -53,8 +53,8 @@ impl AuditLog {
     }
 }
 
-/// Locks the in-memory data of the current term. The data is reset in each new term, because another leader may have
-/// stored segments meanwhile.
+/// Locks the leader's in-memory data. Clears the data first if the Raft term has changed. The old data may be
+/// outdated, because another leader may have written to the audit store in the meantime.
 fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
     let term = node.consensus.term();
     let mut memory = node.audit_log.memory.lock();
@@ -65,7 +65,7 @@ fn memory(node: &NodeContext) -> MutexGuard<'_, Memory> {
     memory
 }
 
-/// Members' reports to this node, and the status of forwarding.
+/// Returns the status reports that group members have sent to this node, and the status of forwarding to the SIEM.
 pub(crate) fn reports(node: &NodeContext) -> Reports {
     memory(node).reports.clone()
 }

@@ -1,5 +1,5 @@
-//! Checks that the audit store still holds the last checkpoint and each member's last segment, as recorded in the
-//! State.
+//! Detects objects that have disappeared from the audit store. The `State` records the last checkpoint, and the last
+//! segment (batch of audit records) of each group member. This module checks that the store still holds these objects.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use super::segment;
 use super::store::{self, AuditStore, Found};
 use crate::NodeContext;
 
-/// A lost checkpoint is recorded, and raises an alert, in the same way as a break in a member's audit chain. The
-/// record and the alert use this name in place of a member's name.
+/// A placeholder for a member's name. A lost checkpoint is recorded as a break in the audit chain of this
+/// pseudo-member, and the alert uses the same name.
 const CHECKPOINTS: &str = reeve_domain::monitoring::alert::STORED_CHECKPOINTS;
 /// How long the loss of a checkpoint stays reported. The same duration applies to a break in a member's chain.
 const REPORT_FOR_MS: u64 = 3_600_000;
@@ -39,8 +39,8 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Opens the given stores. A later check returns `Fault::NotChecked` for an object that is missing from these
-    /// stores but could be in a store that was not opened.
+    /// Opens the given stores. If a check does not find an object in these stores, and another store could hold the
+    /// object, the check returns `Fault::NotChecked`.
     pub(crate) async fn open(node: &NodeContext, state: &State, stores: Vec<UsedStore>) -> Probe {
         let (node, all) = (node.clone(), state.clone());
         // Use a blocking thread, because opening a store's folder blocks if the file system hangs.
@@ -58,7 +58,7 @@ impl Probe {
         }
     }
 
-    /// The stores that checkpoints were written to, the current one first.
+    /// Lists every store that has been used for checkpoints. The current store comes first.
     fn fleet(&self) -> Vec<&UsedStore> {
         self.state.audit_store.used.iter().rev().collect()
     }

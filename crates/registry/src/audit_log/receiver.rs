@@ -63,7 +63,7 @@ fn frame(event: &Event, format: ForwardFormat, is_socket: bool, cluster: &str) -
     }
 }
 
-/// Opens the file for each batch, so that it can be rotated by renaming.
+/// Appends a batch to the file. The file is reopened for each batch, so that log rotation can simply rename it.
 fn append(path: &Path, text: &str) -> io::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.read(true).append(true).create(true).mode(0o640).open(path)?;
@@ -95,8 +95,8 @@ async fn connect_and_send(
     deliver(timeout(STEP_TIMEOUT, connector.connect(name, socket)).await??, text).await
 }
 
-/// Writes the batch, and waits for the receiver to close. Neither protocol has acknowledgements, but a clean close
-/// shows that the receiver has read everything.
+/// Writes the batch, and waits for the receiver to close the connection. Neither syslog nor JSON lines has
+/// acknowledgements, but a clean close shows that the receiver has read everything.
 async fn deliver(mut stream: impl AsyncRead + AsyncWrite + Unpin, text: &str) -> io::Result<()> {
     for piece in text.as_bytes().chunks(WRITE_BYTES) {
         timeout(STEP_TIMEOUT, stream.write_all(piece)).await??;

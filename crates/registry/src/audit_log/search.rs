@@ -1,5 +1,5 @@
-//! Searches the three sources of audit records: the members' segments that are still in the leader's memory, the audit
-//! store, and the registry's archive.
+//! Searches the three sources of audit records. Group members send PostgreSQL's records in batches called segments,
+//! which are first in the leader's memory and then in the audit store. The registry's own records are in its archive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -127,7 +127,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Lists only the folders of the wanted days and tenants, so the rest of the log costs nothing.
+    /// Scans the store day by day, newest first. Lists only the folders of the requested days and tenants.
     async fn days(&mut self, days: &[String], hits: &mut Hits) -> Result<(), String> {
         let starts = days.iter().filter_map(|day| super::time_range::parse(day, Stamp(0)).ok());
         let days: BTreeSet<(Stamp, Stamp)> = starts.filter(|(start, end)| start < end).collect();
@@ -196,15 +196,15 @@ impl Scan<'_> {
     }
 }
 
-/// The registry's own audit records, either for one shard or for all shards in revision order. Along the chain,
-/// timestamps never decrease.
+/// A sequence of the registry's own audit records, in revision order. It covers either one tenant's shard or all
+/// shards. The records' timestamps never decrease.
 #[derive(Clone)]
 pub(crate) struct Chain {
     archive: Archive,
     shard: Option<TenantId>,
     /// The position of the last record: a sequence number for one shard, or a revision for all shards.
     head: u64,
-    /// The ranges of positions that restores skipped.
+    /// The ranges of revisions that were skipped when the registry was restored. Empty for a single shard.
     skipped: Vec<(u64, u64)>,
 }
 

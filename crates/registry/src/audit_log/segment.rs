@@ -99,7 +99,8 @@ pub(super) fn part_names(member: &Name, header: &v1::AuditSegmentHeader, hash: &
     header.parts.iter().enumerate().map(name).collect()
 }
 
-/// The events of one part. They take their tenant from `name`, and their times are clamped to the time range in `name`.
+/// Converts the records of one part to events. Each event gets its tenant from `name`, and its time is clamped to the
+/// time range in `name`.
 pub(super) fn events(name: &PartName, part: &v1::AuditPart) -> Vec<Event> {
     let all = v1::DatabaseAuditRecords::decode(part.records.as_slice()).unwrap_or_default();
     let member = name.id.split('_').next().unwrap_or_default();

@@ -20,8 +20,8 @@ use crate::NodeContext;
 use crate::authority::FLEET_AUDIT_KEY;
 use crate::node::stores;
 
-/// The size of the largest object that the registry reads. No agent's segment is this large. Without the limit, anyone
-/// who can write to the store could exhaust the registry's memory.
+/// The size of the largest object that the registry reads. Every segment (batch of audit records) from an agent is
+/// smaller. Without the limit, anyone who can write to the store could exhaust the registry's memory.
 const OBJECT_BYTES_MAX: u64 = 8 << 20;
 const MARKER_TEXT: &str = "Reeve keeps audit records in this folder.\n";
 
@@ -80,8 +80,8 @@ async fn open_to_write(
     match regional::all(state).iter().any(|known| known.url == chosen.url) {
         true => store.check_mounted(layout::MARKER)?,
         false => {
-            // This store has no marker file yet. So the only sign that it is mounted is a folder that agents have
-            // written to.
+            // A marker file normally proves that the store's file system is mounted. This store is new and has no
+            // marker yet, so look for a folder that agents have written to instead.
             if let Some(folder) = stores::agents_folder(state, &chosen.name) {
                 store.check_mounted(folder)?;
             }

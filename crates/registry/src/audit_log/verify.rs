@@ -1,4 +1,5 @@
-//! Verifies the audit stores as `reeve audit verify` does, and compares their last checkpoint with the one in `State`.
+//! Runs the same checks on the audit stores as `reeve audit verify`. Also compares the newest checkpoint in the stores
+//! with the last checkpoint that `State` records.
 
 use std::collections::BTreeSet;
 
@@ -91,8 +92,8 @@ async fn reach(node: &NodeContext, state: &State, used: &UsedStore) -> Result<(A
     Ok((opened, lock))
 }
 
-/// Lists the problems found. Verification alone does not detect that a store has lost everything after some
-/// checkpoint. So this function also compares the store's newest checkpoint with the last checkpoint in the State.
+/// Lists the problems in `report`. Adds a problem if the store lacks the last checkpoint that `State` records. This
+/// extra check is needed because a store that has lost everything after some checkpoint still passes verification.
 fn details(state: &State, report: Report) -> Vec<String> {
     let newest = report.newest.map(|newest| (newest.checkpoint.number, newest.hash));
     let lost = state.checkpoints.last.as_ref().filter(|last| {

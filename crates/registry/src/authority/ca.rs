@@ -28,7 +28,8 @@ impl Authority {
         Duration::from_millis(self.access.ca_check_interval_ms)
     }
 
-    /// Creates an issuing CA under the active root, signed with `root_key` or else with the stored root key.
+    /// Creates an issuing CA under the active root CA. Signs it with `root_key` if that is given, and otherwise with
+    /// the root CA's key that is stored in `state`.
     pub fn renew_issuing(&self, state: &State, root_key: Option<&str>, keep: bool) -> Result<Renew, Error> {
         let root = match root_key {
             Some(key_pem) => ca::Authority {

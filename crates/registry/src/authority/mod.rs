@@ -1,8 +1,10 @@
 //! Generates and encrypts secrets, and signs certificates.
 //!
-//! Any node can encrypt and decrypt secrets with the cluster's root key, which is not the root CA's key. Only the
-//! leader signs certificates. It decrypts the issuing CA's key for each signature, then wipes that key from memory.
-//! The root CA's key is decrypted only to sign an issuing CA.
+//! Any node can encrypt and decrypt secrets with the cluster's root key. Despite the name, that key is unrelated to
+//! the root CA.
+//!
+//! Only the leader signs certificates. The leader decrypts the issuing CA's key for each signature, then wipes that
+//! key from memory. The root CA's key is decrypted only to sign an issuing CA.
 
 pub mod ca;
 pub mod credential;

@@ -84,15 +84,18 @@ pub fn check_not_expired(credentials: &Credentials) -> anyhow::Result<()> {
 fn until_half_life(credentials: &Credentials, now: SystemTime) -> Duration {
     let (begin, end) = (credentials.not_before(), credentials.not_after());
     let half = begin + end.duration_since(begin).unwrap_or_default() / 2;
-    // Certificates are backdated, so a certificate that lasts only hours is already past half of its lifetime when it
-    // is issued. To avoid renewing it at once, wait at least a third of the time between issue and expiry.
+    // A certificate's `not_before` is backdated. For a certificate that lasts only hours, `half` can therefore be
+    // earlier than the time of issue. To avoid renewing at once, wait at least a third of the time between issue and
+    // expiry.
     let earliest = credentials.issued() + end.duration_since(credentials.issued()).unwrap_or_default() / 3;
     half.max(earliest).duration_since(now).unwrap_or_default()
 }
 
-/// Waits for `pause`, then asks the API whether this node must renew its certificate because the CA has changed. If no
-/// renewal is needed, the call also confirms to the registry that this node uses the current CA. A CA rotation waits
-/// for this confirmation.
+/// Waits for `pause`, then calls `CheckCertificate`. Returns true if the CA has changed and this node must renew its
+/// certificate.
+///
+/// If no renewal is needed, the call also confirms to the registry that this node uses the current CA. A CA rotation
+/// waits for this confirmation.
 async fn check_after(pause: Duration, credentials: &Credentials, node: u64, api: &str) -> bool {
     tokio::time::sleep(pause).await;
     let check = async {
@@ -148,7 +151,7 @@ pub fn finish(identity: &Identity) -> std::io::Result<()> {
     if !cert.exists() {
         return Ok(());
     }
-    // If the draft chain matches the key, the key was already replaced, and only the chain's rename is left.
+    // If the draft chain matches the installed key, the crash came after the key was renamed. Rename the chain too.
     let fits = Credentials::from_files(&cert, &identity.key, &identity.ca).is_ok();
     if fits {
         return files::rename(&cert, &identity.cert);

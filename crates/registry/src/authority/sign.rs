@@ -93,9 +93,8 @@ pub(super) fn issue(
     );
     let issuer = Issuer::new(issuing, &key, &cluster.root_ca_pem).map_err(|error| refused(&error))?;
     let ttl = ttl(id.kind());
-    // The registry refuses a certificate that is dated before its principal's last enrollment. Another node may have
-    // recorded that enrollment, and its clock may be ahead of this node's clock. So date the certificate no earlier
-    // than the enrollment.
+    // Date the certificate no earlier than the principal's last enrollment, because the registry refuses an older
+    // certificate. The enrollment can be later than `now` if it was recorded by a node whose clock is ahead.
     let reenrolled_at = state.principals.get(&order.principal).and_then(|known| known.anew);
     let now = reenrolled_at.map_or(now, |then| now.max(UNIX_EPOCH + Duration::from_millis(then.0)));
     let sign = |issuer: Issuer| issuer.issue(&order.csr_pem, &id, &order.usage(), ttl, now);
@@ -124,7 +123,8 @@ fn may_hold(state: &State, id: &SpiffeId, usage: &RequestedUsage) -> Result<(), 
         return Err(IssueError::Refused(format!("{id} may not hold a certificate of this kind")));
     }
     match state.principals.get(&id.to_string()) {
-        // This is a first sign-in. The certificate is useless until the session that names it is committed.
+        // An SSO user who signs in for the first time is not a principal yet. Signing is safe, because the
+        // certificate is useless until a session that refers to it is committed.
         None if matches!(id.kind(), Kind::Sso(_)) => Ok(()),
         None => Err(IssueError::Refused(format!("{id} is not a principal of this cluster"))),
         Some(known) if known.revoked => Err(IssueError::Refused(format!("{id} was revoked"))),

@@ -83,8 +83,8 @@ pub async fn join(config: &Config, token_file: &Path) -> anyhow::Result<JoinOutc
 
 /// Like `join`, but `accept` may reject the new id before anything from the response is saved.
 ///
-/// `former` is the node's old certificate. If it is given, the node authenticates with it, and the cluster removes the
-/// node's old id. In that case `token_file` holds a token that the node generated itself.
+/// If `former` is given, the node authenticates with that old certificate, and the cluster removes the node's old id.
+/// In that case `token_file` holds a token that the node generated itself.
 pub async fn join_if(
     config: &Config,
     token_file: &Path,
@@ -136,7 +136,7 @@ pub async fn join_if(
     wipe_request(&config.data_dir)?;
     let spiffe = credentials.spiffe();
     tracing::info!(identity = %spiffe, "joined the cluster");
-    // A removed node is listed without an address until it has left the Raft group.
+    // Skip removed nodes. The response lists a removed node, without an address, until it has left the Raft group.
     let listed = answer.nodes.iter().filter(|node| !node.api_address.is_empty());
     Ok(JoinOutcome { id: answer.node_id, roll: listed.map(|node| node.id).collect() })
 }

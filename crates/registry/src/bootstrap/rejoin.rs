@@ -68,8 +68,8 @@ impl RejoinProgress {
         Ok(files::write(&data_dir.join(NOTE), &serde_json::to_vec(&whole)?)?)
     }
 
-    /// Records the new id. Refuses an id that this node had before. The cluster returns such an id if the node repeats
-    /// an old join request, because a repeated request gets the original response.
+    /// Records the new id, and fails if this node had that id before. An old id comes back if the node resends an old
+    /// join request, because the cluster responds to a repeated request with its original response.
     fn accept(&self, data_dir: &Path, id: u64) -> anyhow::Result<()> {
         if self.was == Some(id) || self.former.contains(&id) {
             join::wipe_request(data_dir)?;
@@ -115,9 +115,9 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
         }
         None => Some(former_identity(config, begun.as_ref())?),
     };
-    // Before moving any data, check that the other nodes have a quorum. If they do not, this folder may be needed to
-    // recover the cluster. The check is skipped if the operator gave a token, because only a cluster with a quorum
-    // can create a token.
+    // Before moving any data, check that the other nodes have a quorum. Without a quorum, this node's data may be
+    // needed to recover the cluster. Skip the check if the operator gave a token, because creating the token already
+    // required a quorum.
     if let (None, Some(former)) = (&begun, &former) {
         join::check_quorum(config, former).await.with_context(|| {
             format!(
@@ -176,7 +176,7 @@ pub async fn rejoin(config: &Config, token_file: Option<&Path>) -> anyhow::Resul
     })
 }
 
-/// This node's former ids. Its configuration may still name one of them.
+/// Reads the ids that this node had before it rejoined. The `node_id` setting may still be one of these ids.
 pub fn former(data_dir: &Path) -> anyhow::Result<BTreeSet<u64>> {
     let path = data_dir.join(FORMER);
     match path.exists() {
@@ -287,7 +287,7 @@ fn begin(config: &Config) -> anyhow::Result<RejoinProgress> {
     Ok(note)
 }
 
-/// This node's old id. The certificate takes precedence, because the data folder cannot be trusted.
+/// Finds this node's old id. Prefers the id in the certificate, because the data folder cannot be trusted.
 fn old_id(config: &Config) -> Option<u64> {
     let files = &config.identity;
     let own = Credentials::from_files(&files.cert, &files.key, &files.ca).ok();

@@ -19,7 +19,7 @@ pub struct Alerts {
     pub ca_file: PathBuf,
     /// A file with a token to send as `Authorization: Bearer`. It is read for each delivery.
     pub token_file: PathBuf,
-    /// The timeout of a delivery that makes no progress, 100 ms to 60 s. The delivery is retried.
+    /// How long a delivery may make no progress before it is aborted and retried, 100 ms to 60 s.
     pub patience_ms: u64,
     /// The URL of a folder that has a runbook page `NAME.md` for each alert. Empty: alerts link to the console's
     /// runbooks, or to the path `docs/runbooks/NAME.md` if there is no console.
@@ -91,7 +91,8 @@ impl Alerts {
         Ok(())
     }
 
-    /// A copy of these settings in which an empty `runbooks` points to the console at `url`.
+    /// Returns a copy of these settings. If `runbooks` is empty, the copy links to the runbooks of the console at
+    /// `url`.
     pub(crate) fn with_console(&self, url: Option<String>) -> Alerts {
         let mut settings = self.clone();
         if let Some(url) = url.filter(|_| self.runbooks.is_empty()) {

@@ -148,8 +148,8 @@ pub struct Raft {
     pub profile: RaftProfile,
     /// The number of log entries between snapshots. At least 1.
     pub snapshot_entries: u64,
-    /// The number of log entries to keep although a snapshot covers them. They let a node that was briefly down catch
-    /// up without receiving a snapshot.
+    /// How many old entries stay in the log after a snapshot. A node that was briefly down can catch up from these
+    /// entries, and does not need the snapshot.
     pub trailing_entries: u64,
     /// The interval at which the nodes compare their states to detect divergence. At least 100 ms.
     pub compare_ms: u64,
@@ -162,8 +162,8 @@ pub struct Disk {
     /// With less free space than this, the node accepts no changes but still serves reads. The value is capped at an
     /// eighth of the disk.
     pub reserve_mb: u64,
-    /// The size of a placeholder file. The node deletes the file if it cannot start because the disk is full. 0: no
-    /// file.
+    /// The size of a file that only reserves disk space. If the disk is too full for the node to start, the node
+    /// deletes this file. 0: no file.
     pub ballast_mb: u64,
     /// A log flush that takes at least this long counts as slow. After three slow flushes in a row, a leader transfers
     /// leadership.

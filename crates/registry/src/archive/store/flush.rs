@@ -49,9 +49,11 @@ impl Store {
         })
     }
 
-    /// Counts written bytes, and syncs after every `UNSYNCED_MAX` bytes. Without these small syncs, the flush before
-    /// the next Raft snapshot would need one large sync. That sync would delay the Raft log's own flushes. Meanwhile
-    /// the archive's write queue would fill up and block the state machine.
+    /// Counts written bytes, and syncs after every `UNSYNCED_MAX` bytes.
+    ///
+    /// The archive is flushed before each Raft snapshot. Without these small syncs, that flush would need one large
+    /// sync. A large sync delays the syncs of the Raft log. It also lets the archive's write queue fill up, and a full
+    /// queue blocks the state machine.
     pub(super) fn wrote(&self, bytes: usize) -> Result<(), ArchiveError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes < UNSYNCED_MAX {
             return Ok(());
@@ -60,8 +62,8 @@ impl Store {
         self.sync_with(File::sync_data, &self.file)
     }
 
-    /// Runs `work` unless the disk has failed. After a failure, the store could not record newly appended blocks, and a
-    /// sync might succeed without having written anything.
+    /// Runs `work` unless the disk has failed. Writing after a failure is unsafe: sled would be unable to record where
+    /// new blocks are, and a sync might report success without writing anything.
     pub(super) fn unless_failed(
         &self,
         work: impl FnOnce() -> Result<(), ArchiveError>,

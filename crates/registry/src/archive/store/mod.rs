@@ -1,5 +1,5 @@
 //! `Store` keeps the archive on disk, in a file of blocks and in the sled trees listed below. All values except index
-//! entries are encrypted. An encrypted value can be decrypted only under its own tree and key.
+//! entries are encrypted. Decryption fails if a value was moved to another tree or key.
 //!
 //! - `blocks`: first revision → the changes of consecutive revisions, or their extent in the block file
 //! - `audit` and `pages`: (shard, sequence) → revision
@@ -52,14 +52,14 @@ pub(super) struct Store {
     operations: Tree,
     blocks: Tree,
     meta: Tree,
-    /// The current coverage, which tells readers which revisions the store holds. The coverage on disk does not
-    /// include the writes in `backlog` yet.
+    /// The revisions that the store holds. Readers use this value. The copy on disk can be older, because it does not
+    /// include the writes in `backlog`.
     known: Mutex<Coverage>,
     backlog: Mutex<Backlog>,
     /// The first disk failure in a write or flush.
     failure: OnceLock<io::Error>,
-    /// The revision at which the last block starts. After a power cut or a full disk, that block may be missing from
-    /// `known`.
+    /// The first revision of the last block in `blocks`. A power cut or a full disk can interrupt a write, so `known`
+    /// may not include that block's revisions.
     end: AtomicU64,
     /// Whether an integrity check has finished since the store was opened. Until then, an empty lookup result is not
     /// reliable, because the store may have lost the item.
@@ -69,8 +69,8 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Opens the trees. Verifies that the store's last revision is not below the durable watermark, and that the last
-    /// change can be decrypted.
+    /// Opens the trees. Verifies that the store reaches the durable watermark, which is the last revision that was
+    /// flushed to disk. Also verifies that the last change can be decrypted.
     pub fn open(dir: &Path, cipher: Arc<dyn Cipher>) -> Result<Store, ArchiveError> {
         let disk = ArchiveError::disk;
         let inside = dir.join("sled");

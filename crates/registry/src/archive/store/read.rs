@@ -9,7 +9,7 @@ use crate::archive::block_file::Extent;
 use crate::archive::{ArchiveError, Change, block};
 
 impl Store {
-    /// A shard's records, up to the first one that is missing.
+    /// Reads an audit shard's records, starting at sequence `from`. Stops at the first missing record.
     pub fn records(&self, shard: &str, from: u64, limit: usize) -> Result<Vec<Record>, ArchiveError> {
         let (mut found, mut blocks): (Vec<Record>, _) = (Vec::new(), BlockReader::new(self));
         for expected in (from..=u64::MAX).take(limit) {
@@ -45,7 +45,7 @@ impl Store {
         retired.map(Some).ok_or_else(damaged)
     }
 
-    /// The changes starting at `from`, up to the first one that is missing.
+    /// Reads the changes, starting at revision `from`. Stops at the first missing revision.
     pub fn changes(&self, from: Revision, limit: usize) -> Result<Vec<Change>, ArchiveError> {
         let known = self.known.lock().clone();
         let (mut found, mut blocks) = (Vec::new(), BlockReader::new(self));

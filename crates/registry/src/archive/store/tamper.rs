@@ -23,7 +23,7 @@ impl Store {
         self.db.flush().unwrap();
     }
 
-    /// Makes sled write out its buffers, as it does when a buffer is full.
+    /// Makes sled write out its buffers. In production, sled does this by itself when a buffer is full.
     pub fn empty_buffers(&self) {
         self.db.flush().unwrap();
     }

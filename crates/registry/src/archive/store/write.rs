@@ -47,7 +47,8 @@ impl Store {
         let blocks = block::pack(fresh.iter().copied())?;
         let mut written = 0;
         for (block, value) in blocks.iter().zip(self.values(&blocks, is_apart)?) {
-            // Remove older blocks that start inside this one, or lookups would find them instead.
+            // Remove older blocks that start within the new block's revisions. Otherwise a lookup would find an older
+            // block instead of the new block.
             for inside in
                 self.keys_within(block.first + 1, block.last.min(self.end.load(Ordering::Relaxed)))?
             {
@@ -88,8 +89,8 @@ impl Store {
         Ok(())
     }
 
-    /// Stores the backlog's pending writes, oldest first, while `is_wanted` returns true. For each write, the index
-    /// pages are stored before the coverage.
+    /// Completes the pending writes in the backlog, oldest first, while `is_wanted` returns true. For each write,
+    /// stores its index pages and then its coverage.
     pub fn write_down(&self, is_wanted: impl Fn(&Backlog) -> bool) -> Result<(), ArchiveError> {
         let mut backlog = self.backlog.lock();
         while let Some(owed) = backlog.oldest().filter(|_| is_wanted(&backlog)) {
@@ -108,9 +109,10 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares the block file, and fails if the disk is full. Call this before packing the changes into blocks, so
-    /// that a full disk is detected early. While the disk is full, all unwritten changes are retried whenever a new
-    /// change arrives. Packing them for every retry would waste work.
+    /// Prepares the block file, and fails if the disk is full.
+    ///
+    /// Call this before packing changes into blocks. While the disk is full, each new change causes a retry of all
+    /// unwritten changes. Failing early avoids packing those changes again for every retry.
     fn make_ready_to_append(&self) -> Result<(), ArchiveError> {
         let disk = ArchiveError::disk;
         self.block_file.reserve_space().map_err(disk("preallocating space for blocks"))?;

@@ -1,6 +1,7 @@
-//! Backfilled ranges must be durable before the archive reports that it is complete.
+//! Revisions that were fetched from a peer (backfilled) must be on disk before the archive reports that it is complete.
 //!
-//! This node's log cannot replay them, and the peer that supplied them may be removed once the archive is complete.
+//! Otherwise a crash could lose these revisions permanently. They are not in this node's Raft log, and the peer may be
+//! removed from the cluster once the archive is complete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,8 +16,8 @@ use crate::archive::{Archive, ArchiveError, watermark};
 use reeve_consensus::mutant::Mutant;
 use reeve_consensus::mutant::simulated::PLANTED;
 
-/// Backfills a new node's archive until it reports that it is complete. Returns the durable watermark at that moment,
-/// and the gap that a crash at that moment would leave.
+/// Backfills a new archive, and simulates a crash as soon as the archive reports that it is complete. Returns the last
+/// flushed revision, and the gap that the archive has after the crash.
 fn when_it_says_whole() -> (u64, Option<(Revision, Revision)>) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let changes = fleet.changes(40);
@@ -48,8 +49,9 @@ fn the_mutant_that_reports_complete_before_flushing_is_caught() {
     assert_eq!(found, (0, Some((Revision(1), Revision(40)))));
 }
 
-/// Looks up an operation that is in a gap. A lookup waits for the writer several times, and this function fills the
-/// gap during wait number `at`. Returns the lookup's result, and whether the lookup waited at least `at` times.
+/// Looks up an operation whose revision is missing from the archive. The lookup waits for the writer thread several
+/// times. During wait number `at`, this function writes the missing revision. Returns the lookup's result, and whether
+/// the lookup waited at least `at` times.
 fn asked_while_its_gap_closes(at: usize) -> (Result<Option<Operation>, ArchiveError>, bool) {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
     let mut changes = fleet.changes(3);

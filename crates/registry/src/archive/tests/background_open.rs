@@ -13,7 +13,7 @@ fn open_behind(dir: &Path, cipher: Arc<dyn Cipher>) -> Archive {
     Archive::open_behind(dir.join("archive"), cipher, |error| panic!("{error}")).unwrap()
 }
 
-/// Blocks decryption until its cell is set.
+/// A cipher that blocks decryption until the test sets the `OnceLock`.
 struct BlockingCipher(std::sync::OnceLock<()>);
 
 impl Cipher for BlockingCipher {
@@ -73,8 +73,9 @@ fn if_opening_in_the_background_fails_the_callback_runs_and_flushes_fail() {
     assert!(matches!(archive.flush_durable(), Err(ArchiveError::Stopped)));
 }
 
-/// A large archive normally opens after `follow` is called. But a snapshot may become due earlier, while the log is
-/// replayed, and a snapshot needs a flush.
+/// A large archive normally opens only after `follow` is called. But the node may take a Raft snapshot before then,
+/// while it replays its log. The node must flush the archive before the snapshot, so a flush must also open the
+/// archive.
 #[test]
 fn a_flush_opens_the_archive_at_once() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());
@@ -86,8 +87,8 @@ fn a_flush_opens_the_archive_at_once() {
     assert_eq!(open(dir.path()).changes(Revision(1), 1_000).unwrap(), changes);
 }
 
-/// The log to replay may have more changes than the startup buffer and the queue hold together. A full buffer must
-/// therefore make the archive open, or the replay would block forever.
+/// Replaying the Raft log may produce more changes than fit in the startup buffer and the write queue. The archive
+/// must therefore open when the buffer is full, or the replay would block forever.
 #[test]
 fn a_full_startup_buffer_opens_the_archive_and_loses_no_change() {
     let (dir, mut fleet) = (tempfile::tempdir().unwrap(), ChangeGenerator::default());

@@ -1,4 +1,5 @@
-//! Tests of the block file: when it comes into use, and how it handles a crash, truncation and a newer release.
+//! Tests of the archive's block file. They check when the archive starts to use the file, and how the archive handles
+//! a crash, a truncated file, and data from a newer release.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -34,7 +35,8 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 fn the_block_file_is_used_once_the_cluster_version_allows_it_and_older_blocks_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(90);
-    // An older release reads the watermark like this, before it reads any block.
+    // Reads the watermark file the way an older release does when it opens the archive. Once the block file is in
+    // use, this read must fail, so that the older release stops before it reads any block.
     let old_mark = || fs::read(dir.path().join("archive/durable")).map_err(|error| error.kind());
     let archive = open_at(dir.path(), BLOCK_FILE - 1);
     keep(&archive, &changes[..30]);

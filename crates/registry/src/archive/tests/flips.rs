@@ -14,14 +14,15 @@ const CHANGES: usize = 400;
 const LARGE_CHANGES: usize = 8;
 /// Enough events to make a change hundreds of kilobytes long.
 const LARGE_EVENTS: usize = 60_000;
-/// How many of sled's blob files are tested. `BLOB_OFFSETS` is the number of offsets in each.
+/// How many of sled's blob files are tested. In each file, a bit is flipped at `BLOB_OFFSETS` different offsets.
 const BLOBS: usize = 3;
 const BLOB_OFFSETS: usize = 16;
 /// How many offsets are tested in a large file. In a smaller file, every offset is tested.
 const OFFSETS: usize = 300;
 
-/// Writes an archive in four sessions, and returns it with its changes. The first session uses a cluster version that
-/// has no block file. The second session uses a version that has no index pages.
+/// Writes an archive that mixes all storage formats, and returns its folder and changes. The archive is opened four
+/// times: first at a cluster version without the block file, then at a version without index pages, and then twice at
+/// a version with both.
 fn written() -> (tempfile::TempDir, ChangeGenerator, Vec<Change>) {
     let mut fleet = ChangeGenerator::default();
     let changes = fleet.changes(CHANGES);
@@ -58,7 +59,7 @@ fn stored(
     (dir, fleet, changes)
 }
 
-/// Whether every change, record and operation reads back as it was written.
+/// Whether the archive returns every change, record and operation exactly as it was written.
 fn is_all_there(archive: &Archive, changes: &[Change]) -> Result<bool, ArchiveError> {
     let read = archive.changes(Revision(1), 1_000)?;
     let records = archive.records("fleet", 1, 1_000)?;
@@ -92,7 +93,7 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     let what = format!("{} byte {at}", file.display());
     let archive = open(copy.path());
     follow(&archive, fleet);
-    // Before the check has finished, a read must either be correct or fail.
+    // The archive's integrity check has not run yet. Even so, a read must either be correct or fail.
     for operation in changes.iter().flat_map(|change| &change.retired) {
         if let Ok(found) = archive.operation(&operation.id) {
             assert_eq!(found.as_ref(), Some(operation), "{what}");
@@ -130,8 +131,8 @@ fn flip(from: &Path, fleet: &ChangeGenerator, changes: &[Change], file: &Path, a
     became
 }
 
-/// The offsets to test. For a small file, these are all offsets. For a large file, they are the start, the end and a
-/// reproducible random sample.
+/// Chooses the offsets to test. In a small file, chooses every offset. In a large file, chooses the first bytes, the
+/// last bytes and a reproducible random sample.
 fn flip_offsets(path: &Path) -> Vec<usize> {
     let bytes = std::fs::read(path).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

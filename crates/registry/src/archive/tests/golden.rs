@@ -23,7 +23,8 @@ fn changes() -> Vec<Change> {
         let applied = apply(&mut state, &entry);
         changes.extend(Change::of(&applied));
     }
-    // When finished operations are removed from the State, the change carries them. Add some to the second change.
+    // A change also stores the finished operations that it removes from the `State`. Add a few finished operations to
+    // the second change, to cover that part of the format.
     let busy = include_str!("../../../../domain/tests/golden/state.v1/busy.hex");
     let busy: String = busy.split_whitespace().collect();
     let busy: State = reeve_codec::state::decode(&hex::decode(busy).unwrap()).unwrap();

@@ -28,7 +28,8 @@ fn is_sound(archive: &Archive, changes: &[Change]) -> bool {
 fn pages_are_used_once_the_cluster_version_allows_them_and_older_entries_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let changes = ChangeGenerator::default().changes(300);
-    // The last session simulates a restart in which no State is published yet, so the cluster version is 0.
+    // Open the archive three times. The last time simulates a restarted node that has not loaded its `State` yet, and
+    // therefore sees cluster version 0.
     let sessions = [(INDEX_PAGES - 1, (100, 0)), (INDEX_PAGES, (100, 3)), (0, (100, 4))];
     for (upto, (version, entries)) in (100..).step_by(100).zip(sessions) {
         let archive = open_at(dir.path(), version);
@@ -40,7 +41,8 @@ fn pages_are_used_once_the_cluster_version_allows_them_and_older_entries_stay_re
     }
 }
 
-/// Changes that rotate through three shards, so that batches of ten share some shards but not all.
+/// Generates changes that switch between three audit shards every seven revisions. Consecutive batches of ten changes
+/// then have some shards in common, but not all.
 fn mixed() -> Vec<Change> {
     let mut shards = ["fleet", "a", "b"].map(|name| (name, ChangeGenerator::default()));
     let mut change = |revision: u64| {
@@ -66,8 +68,9 @@ fn every_record_in_the_stored_coverage_is_also_in_the_stored_index() {
         checked(&archive).unwrap();
         assert_eq!(archive.damages().locations(), [""; 0], "step {step}");
 
-        // Replay the log in different batches than before, starting with a single change. This write replaces a
-        // larger block, but the pages may still point to the other records of that block. Reads must succeed anyway.
+        // Replay the log in different batches than before. The first batch is a single change, and its block replaces
+        // a larger block from before the crash. The index pages may still point to records that were in the larger
+        // block. Reads must succeed anyway.
         archive.write(changes[has].clone()).unwrap();
         for shard in ["fleet", "a", "b"] {
             archive.records(shard, 1, 1_000).unwrap();
@@ -79,9 +82,9 @@ fn every_record_in_the_stored_coverage_is_also_in_the_stored_index() {
     }
 }
 
-/// Returns how often the coverage was stored, and how often it was stored too early. The coverage is too early if it
-/// includes a record whose index entry is not in a page yet. Pages must be written first, because a power cut can keep
-/// any prefix of sled's writes.
+/// Counts how often the store saves its `Coverage` (the set of revisions that it holds), and how often it does so too
+/// early. A save is too early if the coverage includes a record whose index entry is not in a page yet. A power cut
+/// right after such a save would keep the coverage but lose the index entry.
 fn reported_and_too_early() -> [u32; 2] {
     let dir = tempfile::tempdir().unwrap();
     let watched: Arc<OnceLock<Weak<Store>>> = Arc::default();

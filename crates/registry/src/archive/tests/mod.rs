@@ -65,7 +65,7 @@ impl<F: Fn(&[u8], &[u8]) -> bool + Send + Sync> Cipher for HookedCipher<F> {
 const KNOWN: &[u8] = b"archive/meta/known";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Generates changes, and a State whose audit head matches them.
+/// Generates changes with audit records. Also builds a `State` whose audit chain ends at the last generated record.
 #[derive(Default)]
 struct ChangeGenerator {
     head: Head,
@@ -198,8 +198,8 @@ fn close(archive: Archive) {
     }
     let locked = shared.store().unwrap().dir.join("sled/db");
     drop(shared);
-    // sled's threads may hold the file lock a moment longer. A child process that another test has just forked may
-    // hold it too.
+    // Wait for the file lock, which sled's threads may hold a moment longer. If another test has just forked, its
+    // child process may also have inherited the lock.
     let locked = std::fs::File::open(locked).unwrap();
     while locked.try_lock().is_err() {
         std::thread::yield_now();
@@ -325,8 +325,8 @@ fn revisions_that_a_restore_skipped_are_not_a_gap() {
     assert!(archive.is_whole());
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), all);
 
-    // Because of the skipped revisions, the store's last revision is beyond the requested range, although the store
-    // holds fewer changes than requested. The read must still wait for the queued changes.
+    // The read below asks for 100 changes. The store's last revision is far above 100, but the store holds only seven
+    // changes. The read must notice the shortfall and wait for the two queued changes.
     let later = fleet.changes(2);
     write(&archive, &later);
     assert_eq!(archive.changes(Revision(1), 100).unwrap(), [all, later].concat());

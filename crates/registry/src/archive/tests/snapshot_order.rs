@@ -94,8 +94,8 @@ fn synced_upto(folder: &Path) -> Revision {
     Revision(text.split_once(' ').unwrap().0.parse().unwrap())
 }
 
-/// Takes a snapshot, simulates a power cut, and returns the archive's gap, if any. The log could not fill such a gap,
-/// because it is purged after a snapshot.
+/// Takes a snapshot, simulates a power cut, and returns the revisions that the archive has lost, if any. A node could
+/// not recover those revisions from its Raft log, because the log is purged after a snapshot.
 async fn missing_after_a_cut() -> Option<(Revision, Revision)> {
     let folder = tempfile::tempdir().unwrap();
     let (archive, mut machine) = open(folder.path());

@@ -25,8 +25,8 @@ impl FullDiskCipher {
     }
 }
 
-/// Opens an archive on a simulated disk that is not full yet. After `fill(true)`, a write fails if its `aad` starts
-/// with `refuses`.
+/// Opens an archive on a simulated disk that is not full yet. After `fill(true)`, some writes fail. `refuses` selects
+/// them: it is a prefix of the value's `aad`, which names the sled tree and key.
 fn open(dir: &Path, refuses: &'static [u8]) -> (Archive, Arc<FullDiskCipher>) {
     let disk = Arc::new(FullDiskCipher::default());
     let below = disk.clone();
